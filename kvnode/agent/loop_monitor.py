@@ -9,20 +9,24 @@ themselves: the thread takes two percent of a core, whatever the number of reque
 ``slow_callback_duration`` exists in debug mode only, sees single callbacks, and costs each of them two looks
 at the clock.)
 
-The thread does not read the loop's stack to say what a turn did: in Python 3.11, ``sys._current_frames``
-can make a process that is at work crash (python/cpython#111363) or stand still (#106883). ``py-spy dump``
-reads it from outside.
+To say what a turn did, the thread interrupts one that goes on, and the handler notes where the loop's thread
+is. It must not read that stack itself: in Python 3.11, ``sys._current_frames`` can make a process that is at
+work crash (python/cpython#111363) or stand still (#106883). Compiled functions have no frames, so of a
+release only the interpreted ones are named.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import signal
 import threading
 import time
+from _thread import interrupt_main
 from bisect import bisect_left
 from collections.abc import Iterator
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
+from types import FrameType
 from typing import Any, Final
 
 import structlog
@@ -44,7 +48,13 @@ _IDLE_LOOK_S: Final = 0.025
 _BUSY: Final = 0.25
 """Part of ``_LOOK_S``: a loop that has worked less since the last look is idle, and is not asked."""
 _LOG_INTERVAL_S: Final = 60.0
-"""A line about the same cause comes at most this often; the metric counts every turn."""
+"""A line about the same cause and module comes at most this often; the metric counts every turn."""
+_INTERRUPT_S: Final = LONG_S / 2
+"""A turn that has gone on for so long is asked where it is."""
+_SIGNAL: Final = signal.SIGURG
+"""Only its handler is used: nothing is sent, so no system call is interrupted."""
+_NAMED: Final = 6
+"""Functions in a line, from the innermost outwards."""
 _WAITED_S: Final = 0.1
 """A turn that mostly waited is logged from here on: on a crowded machine there are many."""
 BUCKETS_S: Final = (0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
@@ -78,6 +88,8 @@ class LoopMonitor(Collector):
         self._collecting_since = 0.0
         self._collected_s = 0.0
         """Time that all garbage collections have taken."""
+        self._functions: list[str] = []
+        """In which the present turn was found, the innermost first."""
 
     def start(self) -> None:
         """Begin to watch, where the system tells the processor time of one thread (macOS does not)."""
@@ -85,6 +97,10 @@ class LoopMonitor(Collector):
             return
         self._clock = time.pthread_getcpuclockid(self._loop_thread)
         gc.callbacks.append(self._note_collection)
+        if (
+            threading.current_thread() is threading.main_thread()
+        ):  # only that one can be interrupted
+            signal.signal(_SIGNAL, self._note_functions)
         self._thread.start()
 
     def close(self) -> None:
@@ -101,6 +117,17 @@ class LoopMonitor(Collector):
             self._collecting_since = now
         else:
             self._collected_s += now - self._collecting_since
+
+    def _note_functions(self, _number: int, frame: FrameType | None) -> None:
+        functions: list[str] = []
+        while frame is not None and len(functions) < _NAMED:
+            module = frame.f_globals.get("__name__", "")
+            if module == "kvnode.agent.main":
+                break  # it runs the loop
+            if module.startswith("kvnode.") and module != __name__:
+                functions.append(f"{module.removeprefix('kvnode.')}:{frame.f_code.co_qualname}")
+            frame = frame.f_back
+        self._functions = self._functions or functions
 
     # -- the thread ---------------------------------------------------------------------------------
 
@@ -119,16 +146,27 @@ class LoopMonitor(Collector):
                 due_s = min(worked_s, before_s + pause_s)
                 pause_s = _LOOK_S
                 try:
-                    self._loop.call_soon_threadsafe(self._signs.put, None)
+                    self._await_sign(is_late=asked - due > _INTERRUPT_S)
                 except RuntimeError:
                     return  # the loop is closed
-                self._signs.get()
                 now, worked_s = time.monotonic(), time.clock_gettime(self._clock)
                 waited = worked_s - due_s < LONG_S
                 lasted_s = now - (asked if waited else due)
                 if lasted_s >= LONG_S and self._is_open.locked():
                     self._note(lasted_s, worked_s - due_s, self._collected_s - collected_s)
             collected_s, due = self._collected_s, time.monotonic() + pause_s
+
+    def _await_sign(self, *, is_late: bool) -> None:
+        """Wait for the end of the turn, and find out where a long one is."""
+        self._functions = []
+        if is_late:  # what kept the interpreter has just returned
+            interrupt_main(_SIGNAL)
+        self._loop.call_soon_threadsafe(self._signs.put, None)
+        try:
+            self._signs.get(timeout=_INTERRUPT_S)
+        except Empty:
+            interrupt_main(_SIGNAL)
+            self._signs.get()
 
     def _note(self, lasted_s: float, worked_s: float, collected_s: float) -> None:
         """Count a long turn, and log it."""
@@ -142,12 +180,14 @@ class LoopMonitor(Collector):
         row[-1] += lasted_s
         if cause == _WAITING and lasted_s < _WAITED_S:
             return
-        if self._limiter.allows(cause, time.monotonic()):
+        doing = " < ".join(self._functions)
+        if self._limiter.allows(f"{cause} {doing.partition(':')[0]}", time.monotonic()):
             _LOG.info(
                 "loop_turn_was_long",
                 seconds=round(lasted_s, 3),
                 processor_seconds=round(worked_s, 3),
                 cause=cause,
+                doing=doing or "unknown",
                 detail="this node answered nobody meanwhile",
             )
 

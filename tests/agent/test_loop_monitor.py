@@ -11,6 +11,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.agent.loop_monitor import LoopMonitor
+from kvnode.store.steps import Steps, finish
 
 pytestmark = pytest.mark.skipif(
     not hasattr(time, "pthread_getcpuclockid"), reason="no processor time of one thread"
@@ -64,6 +65,18 @@ async def test_a_long_turn_is_counted_and_logged() -> None:
     assert isinstance(line["seconds"], float)
     assert isinstance(line["processor_seconds"], float)
     assert line["seconds"] >= line["processor_seconds"] > 0.1
+
+
+@pytest.mark.parametrize(
+    "long", [lambda: work(0.15), lambda: sum(range(30_000_000))], ids=["in Python", "in C"]
+)
+async def test_the_line_says_what_the_turn_did(long: Callable[[], object]) -> None:
+    def steps() -> Steps[None]:
+        long()
+        yield
+
+    _, lines = await watched(lambda: finish(steps()))
+    assert "store.steps:finish" in [line["doing"] for line in lines]
 
 
 async def test_a_cause_is_logged_once_a_minute_and_counted_each_time() -> None:
