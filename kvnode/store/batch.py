@@ -69,6 +69,9 @@ _RECENT_MAX: Final = 1024
 _LOOKED_AT: Final = 64
 """Rows that are looked at in one step."""
 
+_ALIVE_MAX: Final = 256
+"""With more rows between them, deleted ones are not worth telling of."""
+
 _from_bytes = int.from_bytes
 _new = tuple.__new__
 """Makes a named tuple in half the time."""
@@ -78,9 +81,9 @@ _size = Struct("<I").pack
 _revision_head = REVISION_HEAD.pack
 
 
-CarryOut = Callable[["Batch", int, Any], Steps[Any]]
+CarryOut = Callable[..., Steps[Any]]
 """Given a batch, the entry's index and a command: returns the outcome, of ``KvDeleteTree`` how many keys it
-deleted; None: something else was prepared, and it did nothing."""
+deleted; None: something else was prepared, and it did nothing. See ``PreparedEntry.carry_out``."""
 
 
 class Batch:
@@ -94,6 +97,7 @@ class Batch:
         "changes",
         "count",
         "digest",
+        "emptied",
         "engine_get",
         "event_fired",
         "history_base",
@@ -141,6 +145,8 @@ class Batch:
         ) = meta
         self._history_stop = 2 * self.history_limit
         self.changes: list[Change] = []
+        self.emptied: tuple[tuple[bytes, bytes], ...] = ()
+        """Ranges of raw keys, once of many rows, in which there is nothing but what ``overlay`` holds."""
         self.event_fired = 0
         """Index of the last event of this batch; 0: there was none."""
         self.instances: dict[bytes, bytes] = {}
@@ -163,6 +169,10 @@ class Batch:
         for name in _COUNTED:
             setattr(self, name, getattr(part, name))
         self.changes += part.changes
+        self.emptied += part.emptied
+        if part.prepared_rows is not None:
+            self.prepared_rows = part.prepared_rows
+            self.engine_get, self._engine_scan = part.engine_get, part._engine_scan
 
     def read_from(self, below: Source) -> None:
         """Read from elsewhere what was not written here."""
@@ -171,10 +181,8 @@ class Batch:
 
     def rest_on(self, written: Batch, before: Meta, rows: Prepared) -> None:
         """Go on above what another batch wrote on the state ``before``, which the engine holds ready as
-        ``rows``. Only while nothing was written here.
+        ``rows``. None of these was written here: they come below all of ``overlay``.
         """
-        assert not self.overlay, "rows would come below older ones"
-        self.read_from(written)
         self.prepared_rows = rows
         self.digest = (self.digest + written.digest - before.digest) & DIGEST_MASK
         for name in _SUMS:
@@ -219,6 +227,10 @@ class Batch:
                 if pair[0] not in overlay:
                     yield pair
 
+    def has_written(self, start: bytes, stop: bytes) -> bool:
+        """Whether this batch has written or deleted anything in ``[start, stop)``."""
+        return bool(self._written(start, stop))
+
     def _written(self, start: bytes, stop: bytes) -> list[bytes]:
         """Return the raw keys of the overlay in ``[start, stop)``, in order.
 
@@ -236,6 +248,23 @@ class Batch:
         found = most[bisect_left(most, start) : bisect_left(most, stop)]
         found += recent[bisect_left(recent, start) : bisect_left(recent, stop)]
         return sorted(found)
+
+    def empty_ranges(self) -> Steps[list[tuple[bytes, bytes]]]:
+        """Return what is left of ``emptied`` between the rows that were written there afterwards."""
+        ranges: list[tuple[bytes, bytes]] = []
+        for start, stop in self.emptied:
+            alive: list[bytes] = []
+            rows = iter(self.overlay.items())
+            while len(alive) <= _ALIVE_MAX and (some := list(islice(rows, _LOOKED_AT))):
+                alive += [raw for raw, row in some if row is not None and start <= raw < stop]
+                yield
+            if len(alive) <= _ALIVE_MAX:
+                alive.sort()
+                starts = [start] + [raw + b"\0" for raw in alive]
+                ranges += [
+                    each for each in zip(starts, [*alive, stop], strict=True) if each[0] < each[1]
+                ]
+        return ranges
 
     def put(self, raw: bytes, record: bytes, old: bytes | None) -> None:
         """Write a marked record in the place of ``old``, which ``get`` gave."""
@@ -331,7 +360,8 @@ class Batch:
         self._sorted, self._recent = [], []
         for raw in recorded:
             row = self.overlay.pop(raw)
-            assert row is not None, "nothing is forgotten in the entry that did it"
+            if row is None:
+                continue  # it was prepared: see ``PreparedEntry.is_spoilt``
             del self.overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]]
             self.history_rows -= 1
             self.history_bytes -= change_bytes(raw, decode_change(raw, row))

@@ -48,6 +48,11 @@ def decode_change_key(raw: bytes) -> tuple[int, bytes]:
     return index, raw[9:]
 
 
+def encode_change(size: int) -> bytes:
+    """Return the row of a change whose revision is so long."""
+    return _SIZE.pack(size)
+
+
 def decode_change(raw: bytes, record: bytes) -> int:
     """Return how long the row of a change's revision is.
 

@@ -6,7 +6,7 @@ Two engines keep this contract: ``kvnode.disk.rocks.engine`` (RocksDB) and
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import closing
 from itertools import islice
 from typing import Final, Protocol
@@ -119,8 +119,12 @@ class Engine(Protocol):
         """
         ...
 
-    def preparing(self, batch: Collection[Write]) -> Steps[Prepared]:
+    def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
         """Hold a large batch ready for ``writing``, in steps, beside other writes. It is not empty."""
+        ...
+
+    def note_empty(self, start: bytes, stop: bytes) -> None:
+        """Hear that many rows with ``start <= key < stop`` were deleted, and that none is left there."""
         ...
 
     def flush(self) -> None:

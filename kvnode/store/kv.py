@@ -38,6 +38,8 @@ from kvnode.store.steps import Steps
 
 FORESEEN: Final = 300_000
 """With so many keys a deleted tree is looked at before, since its history may not be kept."""
+MANY: Final = 1000
+"""Of so many deleted keys the engine is told that none is left."""
 _DELETE_TREE = int(Cause.DELETE_TREE)
 
 
@@ -122,6 +124,8 @@ def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result
             deleted = yield from delete_rows(batch, index, rows)
     if deleted:
         batch.count -= deleted
+        if deleted >= MANY:
+            batch.emptied += (key_range(KV, prefix),)
         if prefix:
             batch.add_tombstone(TREE_TOMBSTONES, prefix, index)
         batch.kv_index = index

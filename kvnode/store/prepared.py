@@ -15,19 +15,21 @@ from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Collection, Iterable
 from contextlib import closing
+from itertools import islice
 from typing import Any, Final
 
 from kvnode.store.batch import Batch
-from kvnode.store.change_records import change_bytes, change_key, revision_size
+from kvnode.store.change_records import change_bytes, change_key, encode_change, revision_size
 from kvnode.store.commands import HANDLERS, Command
-from kvnode.store.engine import Engine, EngineSnapshot, Prepared, Rows, in_parts
-from kvnode.store.kv import FORESEEN, KvDeleteTree, delete_rows
+from kvnode.store.engine import Engine, EngineSnapshot, Prepared, Rows, Write, in_parts
+from kvnode.store.kv import KvDeleteTree, delete_rows
 from kvnode.store.locks import SessionDestroy
 from kvnode.store.records import DIGEST_MASK, HELD, KV, MARK_BYTES, SERVICES, Meta, key_range
 from kvnode.store.registry import Deregister
 from kvnode.store.registry_records import fold
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps, free
+from kvnode.store.steps import Steps, drained, free
+from kvnode.store.txn import Txn, Verb
 
 CHANGED_MAX: Final = 1000
 """Keys of the tree that may change meanwhile: each is looked at in the place of the entry."""
@@ -39,8 +41,18 @@ _KEYS_PER_SERVICE: Final = 4
 """To remove a service with a check takes as long as to release so many keys."""
 
 
-PREPARABLE: Final = frozenset({KvDeleteTree, SessionDestroy, Deregister})
-"""Commands of which some are worth preparing."""
+_TREES_MAX: Final = 8
+"""Of one transaction, looked at to find a large one."""
+_ROWS_AT_ONCE: Final = 256
+"""Of a tree, gathered before they are put aside."""
+
+
+def parts_of(command: Command) -> list[Command]:
+    """Return what may be worth preparing of a command: itself, or the trees that a transaction deletes."""
+    if not isinstance(command, Txn):
+        return [command] if extent_of(command) is not None else []
+    trees: list[Command] = [KvDeleteTree(op.key) for op in command.ops if op[0] == Verb.DELETE_TREE]
+    return trees[:_TREES_MAX] if trees and all(op.record is None for op in command.ops) else []
 
 
 def extent_of(command: Command) -> tuple[bytes, bytes, int] | None:
@@ -99,14 +111,14 @@ class PreparedEntry(ABC):
 
     def _prepare(self) -> Steps[None]:
         with closing(self._snapshot):
-            yield from self._compute()
-        if self._written.overlay:
-            self._rows = yield from self._engine.preparing(self._written.overlay.items())
+            rows = yield from self._compute()
+        if rows is not None:
+            self._rows = yield from self._engine.preparing(rows)
         self.is_ready = True
 
     @abstractmethod
-    def _compute(self) -> Steps[None]:
-        """Carry the command out on the snapshot."""
+    def _compute(self) -> Steps[Iterable[Write] | None]:
+        """Carry the command out on the snapshot; return what it writes, if anything."""
 
     @abstractmethod
     def notice(self, overlay: Collection[bytes]) -> bool:
@@ -122,20 +134,38 @@ class PreparedEntry(ABC):
 
     @abstractmethod
     def _correct(self, batch: Batch) -> Steps[Any]:
-        """Do the rest above what was prepared, and return the outcome."""
+        """Do the rest above what was prepared, let the batch see both, and return the outcome."""
 
-    def carry_out(self, batch: Batch, index: int, command: Command) -> Steps[Any]:
-        """Do what was prepared, see ``batch.CarryOut``."""
-        if (index, command) != (self.at, self.command) or batch.overlay:
+    def carry_out(
+        self, batch: Batch, index: int, command: Command, named: Collection[bytes] = ()
+    ) -> Steps[Any]:
+        """Do what was prepared, see ``batch.CarryOut``.
+
+        ``named``: raw keys that the entry may write besides. Their history has to be in the batch itself.
+        """
+        if (index, command) != (self.at, self.command) or batch.prepared_rows is not None:
             return None
         self.is_due = True
         if not self.is_ready:
             yield _nothing  # it comes behind what is being done for ``steps``
             yield from self.steps
+        self.notice(named)
         if self._rows is None or not self._fits(batch):
             return None
         batch.rest_on(self._written, self._before, self._rows)
         return (yield from self._correct(batch))
+
+    @property
+    def _is_recorded(self) -> bool:
+        """Whether what was prepared holds the history of its keys."""
+        return self._written.recording and self._written.history_floor < self.at
+
+    def is_spoilt(self, batch: Batch) -> bool:
+        """Whether the entry went on to write more than the history has room for. What was prepared cannot be
+        taken back, so the entry has to be applied once more, without it.
+        """
+        is_used = batch.prepared_rows is not None
+        return is_used and self._is_recorded and batch.history_floor >= self.at
 
     def free(self) -> Steps[None]:
         """Free the rows in steps, once the entry is applied."""
@@ -164,17 +194,22 @@ class PreparedTree(PreparedEntry):
         self._history_bytes = 0
         """Of all deleted keys, also where that is too much to be kept."""
 
-    def _compute(self) -> Steps[None]:
+    def _compute(self) -> Steps[Iterable[Write] | None]:
         written = self._written
-        if written.recording and written.count >= FORESEEN:
+        if written.recording:  # nothing could be taken back later
             written.read_from(self._snapshot)
             yield from written.make_room(self.at, *self._range)
             written.read_from(self._engine)
+        # Not in one dictionary: for a million keys it would grow in steps of 0.1 s.
+        aside: list[Write] = []
         with closing(self._snapshot.scan(*self._range)) as rows:
-            yield from delete_rows(written, self.at, self._measured(rows))
+            while (yield from delete_rows(written, self.at, self._measured(rows))):
+                aside += written.overlay.items()
+                written.overlay.clear()
+        return drained(aside) if aside else None
 
     def _measured(self, rows: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
-        for row in rows:
+        for row in islice(rows, _ROWS_AT_ONCE):
             self.keys += 1
             self._history_bytes += _history_bytes(*row)
             yield row
@@ -190,7 +225,8 @@ class PreparedTree(PreparedEntry):
 
     def _correct(self, batch: Batch) -> Steps[int]:
         """Correct the keys that have changed, and return how many were deleted."""
-        written, index = self._written, self.at
+        index = self.at
+        batch.read_from(_Without(self._engine, *self._range))
         if batch.recording and not self._is_recorded:
             yield from batch.begin_anew(index)
         deleted = self.keys
@@ -200,23 +236,16 @@ class PreparedTree(PreparedEntry):
                 mark = int.from_bytes(old[:MARK_BYTES], "big")
                 batch.digest = (batch.digest + mark) & DIGEST_MASK
                 if self._is_recorded:
-                    change = change_key(index, raw[1:])
-                    size = written.overlay[change]
-                    assert size is not None, "a deletion forgets nothing"
-                    yield from batch.forget([(change, size)])
+                    change = change_key(index, raw[1:]), encode_change(revision_size(old))
+                    yield from batch.forget([change])
             now = self._engine.get(raw)
             if now is not None:
                 deleted += yield from delete_rows(batch, index, [(raw, now)])
         return deleted
 
-    @property
-    def _is_recorded(self) -> bool:
-        """Whether the deleted keys are kept as history."""
-        return self._written.recording and self._written.history_floor < self.at
-
     def _fits(self, batch: Batch) -> bool:
         """Whether it is certain that the deletion would be recorded now as it was, or would not be."""
-        if batch.recording != self._before.recording:
+        if batch.recording != self._before.recording or batch.has_written(*self._range):
             return False
         if not batch.recording:
             return True
@@ -224,7 +253,10 @@ class PreparedTree(PreparedEntry):
         stop = 2 * batch.history_limit
         if self._is_recorded:
             rows = [(raw, self._engine.get(raw)) for raw in self._changed]
-            return size + sum(_history_bytes(raw, row) for raw, row in rows if row) <= stop
+            return (
+                batch.history_floor < self.at
+                and size + sum(_history_bytes(raw, row) for raw, row in rows if row) <= stop
+            )
         gone = sum(_history_bytes(raw, row) for raw, row in self._changed.items() if row)
         return size - gone - _SLACK > stop
 
@@ -242,13 +274,14 @@ class PreparedCommand(PreparedEntry):
         """Raw keys that were written since."""
         self._result = Result(None, at)
 
-    def _compute(self) -> Steps[None]:
+    def _compute(self) -> Steps[Iterable[Write] | None]:
         written = self._written
         written.read_from(self._read)
         done = HANDLERS[type(self.command)](written, self.at, self.command)
         self._result = done if isinstance(done, Result) else (yield from done)
         self.keys = len(written.changes)
         written.read_from(self._engine)
+        return written.overlay.items() or None
 
     def notice(self, overlay: Collection[bytes]) -> bool:
         """Keep which rows were written."""
@@ -260,16 +293,36 @@ class PreparedCommand(PreparedEntry):
         written, before = self._written, self._before
         size = batch.history_bytes + written.history_bytes - before.history_bytes
         return (
-            (batch.recording, batch.history_limit) == (before.recording, before.history_limit)
+            not batch.overlay
+            and (batch.recording, batch.history_limit) == (before.recording, before.history_limit)
             and written.history_floor == before.history_floor
             and (not batch.recording or size <= 2 * batch.history_limit)
             and not self._read.has_any(self._changed)
         )
 
-    def _correct(self, _batch: Batch) -> Steps[Result]:
+    def _correct(self, batch: Batch) -> Steps[Result]:
         """Nothing is left to be done."""
+        batch.read_from(self._written)
         yield
         return self._result
+
+
+class _Without:
+    """An engine without a range of its rows."""
+
+    __slots__ = ("_engine", "_start", "_stop")
+
+    def __init__(self, engine: Engine, start: bytes, stop: bytes) -> None:
+        self._engine = engine
+        self._start = start
+        self._stop = stop
+
+    def get(self, raw: bytes) -> bytes | None:
+        return None if self._start <= raw < self._stop else self._engine.get(raw)
+
+    def scan(self, start: bytes, stop: bytes) -> Rows:
+        yield from self._engine.scan(start, min(stop, self._start))
+        yield from self._engine.scan(max(start, self._stop), stop)
 
 
 class _Read:

@@ -31,7 +31,7 @@ from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
 from kvnode.store.entries import UNSTORABLE, apply_entries, unstorable
 from kvnode.store.kv import KvDeleteTree
-from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, extent_of
+from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, extent_of, parts_of
 from kvnode.store.records import (
     DELAY_ORDER,
     DELAYS,
@@ -184,7 +184,7 @@ class Store:
         last = meta.applied_index or entries[0][0] - 1
         batch = Batch(self.engine, meta)
         prepared = self._prepared
-        if prepared is not None and prepared.at == entries[0][0]:
+        if prepared is not None and prepared.at == entries[0][0] and len(entries) == 1:
             batch.prepared = prepared.carry_out
         self._ring_last = entries[-1][0]
         results: list[Result] = []
@@ -197,6 +197,10 @@ class Store:
             except UNSTORABLE as error:
                 raise unstorable(last, command, error) from error
             digests[last % DIGESTS_KEPT] = batch.digest
+        if prepared is not None and prepared.is_spoilt(batch):
+            self.forget_prepared()
+            return (yield from self.applying(entries))
+        empty = (yield from batch.empty_ranges()) if batch.emptied else ()
         last = entries[-1][0]
         meta = batch.meta(last)
         rows = len(batch.overlay)
@@ -211,6 +215,8 @@ class Store:
             self.engine.write(list(batch.writes(meta)))
         else:
             yield from self.engine.writing(batch.writes(meta), batch.prepared_rows)
+        for start, stop in empty:
+            self.engine.note_empty(start, stop)
         is_over = prepared is not None and last >= prepared.at
         if is_over:
             self.forget_prepared()
@@ -240,10 +246,13 @@ class Store:
                 listener(*change)
             yield
 
-    def is_large(self, command: Command, keys: int) -> bool:
-        """Whether a command is worth preparing: it deletes or releases so many keys, or more than
+    def large_part(self, command: Command, keys: int) -> Command | None:
+        """Return what is worth preparing of a command: it deletes or releases so many keys, or more than
         ``LOOKED_AT_MAX`` bytes of them.
         """
+        return next((part for part in parts_of(command) if self._is_large(part, keys)), None)
+
+    def _is_large(self, command: Command, keys: int) -> bool:
         extent = extent_of(command)
         if extent is None or (isinstance(command, KvDeleteTree) and self._meta.count < keys):
             return False
@@ -259,7 +268,7 @@ class Store:
 
     def prepare(self, command: Command, at: int) -> PreparedEntry:
         """Begin to prepare the entry ``at``, instead of what was prepared before. No entry is being applied.
-        Whoever has time goes on with its ``steps``.
+        Whoever has time goes on with its ``steps``. It is of use if that entry is a batch of its own.
         """
         self.forget_prepared()
         if isinstance(command, KvDeleteTree):

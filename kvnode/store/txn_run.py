@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from kvnode.levels import as_written
@@ -32,6 +33,8 @@ from kvnode.store.txn import ADDING_VERBS, PAIR_OVERHEAD, Txn, TxnOp, Verb
 def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
     """Run a transaction as the entry ``index``."""
     part = batch.fork()
+    if batch.prepared is not None and all(op.record is None for op in command.ops):
+        part.prepared = partial(batch.prepared, named=[KV + op.key for op in command.ops])
     outcome = yield from evaluate(part, index, command)
     if not outcome.errors:
         batch.merge(part)

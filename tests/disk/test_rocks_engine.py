@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
 import shutil
 import signal
 import subprocess
@@ -16,6 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from rocksdict import ReadOptions
 
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngineFactory
@@ -28,10 +30,11 @@ from kvnode.errors import (
     InvariantBroken,
     MustStop,
 )
-from kvnode.store.kv import KvSet
+from kvnode.store.kv import KvDeleteTree, KvSet
 from kvnode.store.snapshot import load
 from kvnode.store.steps import finish
 from kvnode.store.store import Store
+from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import patches_classes
 from tests.store.checks import check
 from tests.store.reads import list_pairs
@@ -439,6 +442,56 @@ def test_what_was_prepared_takes_effect_with_its_batch_or_not_at_all(tmp_path: P
         assert after_a_crash(tmp_path) == before
     after = {b"a00": b"2", b"a99": b"between", b"b": b"corrected", b"c": b"prepared"}
     assert after_a_crash(tmp_path) == after
+    engine.close()
+
+
+def test_a_table_takes_its_rows_in_any_order(tmp_path: Path) -> None:
+    """They are sorted a few at a time."""
+    engine = RocksEngineFactory(tmp_path / "state").open_current()
+    ordered = [(b"%c%05d" % (first, number), b"1") for first in b"ab" for number in range(5000)]
+    shuffled = ordered[:5000] + random.Random(1).sample(ordered[5000:], 5000)
+    finish(engine.writing([(b"c", b"1")], finish(engine.preparing(shuffled))))
+    assert list(engine.scan(b"a", b"c")) == ordered
+    engine.close()
+
+
+@patches_classes
+def test_no_read_walks_over_a_deleted_tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """RC-69: neither over the tree itself, nor on from the end of another range. RocksDB counts for us."""
+
+    def impatient() -> ReadOptions:
+        options = ReadOptions()
+        options.set_max_skippable_internal_keys(100)
+        return options
+
+    store = Store(RocksEngineFactory(tmp_path / "state").open_current())
+    names = [b"a", b"c", *(b"b/%04d" % number for number in range(3000))]
+    store.apply_batch([(index, KvSet(name, b"")) for index, name in enumerate(names, 1)])
+    finish(store.prepare(KvDeleteTree(b"b/"), 3003).steps)
+    ops = (TxnOp(Verb.DELETE_TREE, b"b/"), TxnOp(Verb.SET, b"b/1500", b""))
+    store.apply_batch([(3003, Txn(ops, 0))])
+    monkeypatch.setattr(rocks_engine, "ReadOptions", impatient)
+    with contextlib.closing(store.view()) as view:
+        view._snapshot._iterator = store.engine._db.iter(impatient())
+        assert [raw for raw, _ in view.rows(b"k")] == [b"ka", b"kb/1500", b"kc"]
+    store.engine.write([(b"e%04d" % number, None) for number in range(3000)])
+    with contextlib.closing(store.view()) as view:
+        view._snapshot._iterator = store.engine._db.iter(impatient())
+        assert (list(view.rows(b"d")), view.get(b"d1")) == ([], None)
+    store.close()
+
+
+def test_a_range_that_was_empty_takes_new_rows(tmp_path: Path) -> None:
+    """By batches and by tables, also after a crash; and older views keep theirs."""
+    engine = RocksEngineFactory(tmp_path / "state").open_current()
+    engine.write([(b"a", b"1"), (b"b1", b"1"), (b"b2", b"1"), (b"c", b"1")])
+    older = engine.snapshot()
+    engine.write([(b"b1", None), (b"b2", None)])
+    engine.note_empty(b"b", b"c")
+    engine.write([(b"b1", b"2")])
+    finish(engine.writing([(b"d", b"2")], finish(engine.preparing([(b"b2", b"2")]))))
+    assert after_a_crash(tmp_path) == {b"a": b"1", b"b1": b"2", b"b2": b"2", b"c": b"1", b"d": b"2"}
+    assert dict(older.scan(b"b", b"c")) == {b"b1": b"1", b"b2": b"1"}
     engine.close()
 
 

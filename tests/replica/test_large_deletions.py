@@ -8,12 +8,13 @@ from kvnode.errors import KvnodeError, Timeout
 from kvnode.replica.requests import large_deletions
 from kvnode.store import store as store_module
 from kvnode.store.commands import Command
-from kvnode.store.kv import KvDeleteTree
+from kvnode.store.kv import KvDeleteTree, KvSet
 from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.prepared import PreparedCommand, PreparedTree
 from kvnode.store.records import RELEASE
 from kvnode.store.registry import Deregister, Register
 from kvnode.store.registry_records import Node, Service
+from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Answers, Cluster, Machine
 from tests.replica.test_applier import alike
 from tests.store.reads import list_keys
@@ -73,6 +74,28 @@ def test_others_write_while_a_deletion_is_prepared(used: list[bool], asked: int)
     assert used == [True]
     assert list_keys(leader.replica.store) == [b"other"]
     alike(cluster)
+
+
+@pytest.mark.parametrize("asked", [0, 1])
+@pytest.mark.parametrize("value_bytes", [1, 10_000])
+def test_others_write_while_a_transaction_replaces_a_tree(
+    used: list[bool], asked: int, value_bytes: int
+) -> None:
+    """However long it is: long writes take another way to the leader."""
+    cluster, leader = filled(level=1)
+    machine = cluster.machines[asked]
+    ops = (TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.SET, b"big/7", bytes(value_bytes)))
+    leader.worker.queue.hold = True
+    answers = machine.ask(Txn(ops, 0))
+    others = [machine.ask(KvSet(b"big/8", bytes(value_bytes))), leader.write(b"other")]
+    cluster.until(lambda: all(other.calls for other in others), 1.0)
+    assert answers.calls == 0
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    assert answers.value.value.errors == ()
+    alike(cluster)
+    assert used == [True] * 3
+    assert list_keys(leader.replica.store) == [b"big/7", b"other"]
 
 
 @pytest.mark.parametrize("end", [SessionDestroy(SESSION), Deregister("n1")])

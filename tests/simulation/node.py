@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -97,7 +97,7 @@ class _SlowEngine(_Engine):
             rows = prepared.rows + rows
         super().write(rows)
 
-    def preparing(self, batch: Collection[Write]) -> Steps[Prepared]:
+    def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
         rows = list(batch)
         yield lambda: self._worked(len(rows))
         return PreparedRows(rows)

@@ -20,7 +20,7 @@ def test_a_long_command_costs_nobody_an_election() -> None:
     for seed in range(1, 9):
         for name, count in run_seed(seed, None, undisturbed(seed)).notes.items():
             notes[name] = notes.get(name, 0) + count
-    for name in ("RestoreFinish", "SessionDestroy", "KvDeleteTree", "KvCopy"):
+    for name in ("RestoreFinish", "SessionDestroy", "KvDeleteTree", "KvCopy", "Txn"):
         assert notes.get(f"long {name}", 0) > 0, (name, notes)
 
 

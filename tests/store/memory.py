@@ -7,7 +7,7 @@ was not flushed: a suffix of the batches, as the contract allows and RocksDB doe
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from sortedcontainers import SortedDict
 
@@ -116,11 +116,16 @@ class MemoryEngine:
         yield lambda: None
         self.write([*(prepared.rows if isinstance(prepared, PreparedRows) else ()), *batch])
 
-    def preparing(self, batch: Collection[Write]) -> Steps[Prepared]:
+    def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
         """Keep a copy, after a job."""
         rows = list(batch)
         yield lambda: None
         return PreparedRows(rows)
+
+    def note_empty(self, start: bytes, stop: bytes) -> None:
+        """See that it is true: RocksDB's engine would lose what is there."""
+        left = list(self._rows.irange(start, stop, inclusive=(True, False)))
+        assert not left, f"{left[:3]} are not deleted"
 
     def flush(self) -> None:
         """Make everything written so far survive ``MemoryEngineFactory.crash``."""

@@ -9,21 +9,23 @@ from itertools import islice
 import pytest
 
 from kvnode.archive.load import KEY_BYTES_MAX
+from kvnode.store import kv
 from kvnode.store import prepared as prepared_module
 from kvnode.store import store as store_module
 from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
 from kvnode.store.history import TrimHistory
 from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, extent_of
+from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.locks import KvLock, KvPut, SessionCreate, SessionDestroy
+from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, parts_of
 from kvnode.store.records import KV, RELEASE
 from kvnode.store.registry import Deregister, Register, UpdateCheck
 from kvnode.store.registry_records import Check, Node
 from kvnode.store.results import Result
 from kvnode.store.steps import finish
 from kvnode.store.store import Store
+from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.everything import entries
 from tests.store.memory import MemoryEngine
@@ -34,13 +36,15 @@ from tests.store.test_steps import Entries, at_once, listening, rows
 def preparable(command: Command | None) -> Command | None:
     """Return what can be prepared of a command, or None."""
     inner = command.command if isinstance(command, Idempotent) else command
-    return inner if inner is not None and extent_of(inner) is not None else None
+    return None if inner is None else next(iter(parts_of(inner)), None)
 
 
 @pytest.fixture
 def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Whether each prepared deletion was of use."""
     monkeypatch.setattr(prepared_module, "_SLACK", 100)
+    monkeypatch.setattr(prepared_module, "_ROWS_AT_ONCE", 7)
+    monkeypatch.setattr(kv, "MANY", 1)
     return noting(monkeypatch, PreparedTree)
 
 
@@ -89,22 +93,70 @@ def apply_prepared(store: Store, log: Entries, rng: random.Random) -> list[Resul
             for job in islice(store.prepared.steps, rng.randrange(30)):
                 if job is not None:
                     job()
-            if start + 1 < store.prepared.at:
-                stop = min(stop, store.prepared.at - 1)
+            stop = min(stop, max(start + 1, store.prepared.at - 1))
         results += store.apply_batch(log[start:stop])
     return results
 
 
-@pytest.mark.parametrize(("limit", "foreseen"), [(1 << 20, 0), (1000, 0), (1000, 1000)])
-def test_both_engines_take_in_what_was_prepared(
-    new_engine: Callable[[], Engine],
-    used: list[bool],
-    monkeypatch: pytest.MonkeyPatch,
-    limit: int,
-    foreseen: int,
+def test_a_transaction_may_do_anything_around_its_prepared_tree(
+    used: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With its history, and without where that has no room, whether that was foreseen or not."""
-    monkeypatch.setattr(prepared_module, "FORESEEN", foreseen)
+    """Also fail, write there again, delete it twice, or write more than the history has room for."""
+    spoilt: list[bool] = []
+    real = PreparedEntry.is_spoilt
+    monkeypatch.setattr(
+        PreparedEntry, "is_spoilt", lambda *what: bool(spoilt.append(real(*what)) or spoilt[-1])
+    )
+    for seed in range(600):
+        rng = random.Random(seed)
+        log = around_a_tree(rng)
+        expected, store = Store(MemoryEngine()), Store(MemoryEngine())
+        results = expected.apply_batch(log)
+        begun = rng.randrange(30, len(log))
+        store.apply_batch(log[:begun])
+        finish(store.prepare(KvDeleteTree(b"a/"), len(log)).steps)
+        store.apply_batch(log[begun:-1])
+        assert store.apply_batch(log[-1:]) == results[-1:]
+        assert rows(store) == rows(expected)
+        assert check(store) == []
+    assert used.count(True) > 300
+    assert spoilt.count(True) > 5
+
+
+def around_a_tree(rng: random.Random) -> Entries:
+    """A log that ends with a transaction which deletes ``a/``."""
+
+    def key() -> bytes:
+        return rng.choice((b"a/", b"a/b/", b"b/")) + b"%d" % rng.randrange(8)
+
+    def ops(count: int) -> list[TxnOp]:
+        verbs = (Verb.SET, Verb.SET, Verb.DELETE, Verb.GET_OR_EMPTY, Verb.LOCK)
+        some = [TxnOp(rng.choice(verbs), key(), b"t", session=HOLDER) for _ in range(count)]
+        prefix = rng.choice((b"", b"a/", b"a/b/", b"b/"))
+        others = (Verb.DELETE_TREE, Verb.GET_TREE, Verb.GET_TREE, Verb.CHECK_NOT_EXISTS)
+        some += [TxnOp(rng.choice(others), prefix), TxnOp(Verb.CHECK_NOT_EXISTS, key())]
+        return rng.sample(some, count)
+
+    commands: list[Command] = [
+        TrimHistory(0, True, rng.choice((500, 5000, 1 << 20))),
+        SessionCreate(HOLDER, "", "n", 0, RELEASE, "", 0, (), ()),
+        KvSet(b"b/long", bytes(8000)),
+    ]
+    for _ in range(40):
+        value = bytes(rng.choice((0, 60)))
+        writes = (KvSet(key(), value), KvLock(key(), value, HOLDER), KvPut(key(), value, ttl_ns=9))
+        commands.append(rng.choice((*writes, KvDelete(key()))))
+    tree = TxnOp(Verb.DELETE_TREE, b"a/")
+    txn = Txn((*ops(rng.choice((0, 0, 2))), tree, *ops(rng.randrange(9))), 1 << 20)
+    commands.append(rng.choice((txn, Idempotent(b"once", bytes(16), 4, 1000, txn))))
+    return list(enumerate(commands, 1))
+
+
+@pytest.mark.parametrize("limit", [1 << 20, 1000])
+def test_both_engines_take_in_what_was_prepared(
+    new_engine: Callable[[], Engine], used: list[bool], limit: int
+) -> None:
+    """With its history, and without where that has no room."""
     log: Entries = [(1, TrimHistory(0, True, limit))]
     log += [(index, KvSet(b"big/%03d" % (index % 300), b"%d" % index)) for index in range(2, 500)]
     log += [(500, KvDeleteTree(b"big/")), (501, KvSet(b"big/1", b""))]
@@ -114,7 +166,8 @@ def test_both_engines_take_in_what_was_prepared(
     store.apply_batch(log[:450])
     finish(store.prepare(KvDeleteTree(b"big/"), 500).steps)
     store.apply_batch(log[450:499])
-    store.apply_batch(log[499:])
+    store.apply_batch(log[499:500])
+    store.apply_batch(log[500:])
     assert used == [True]
     assert rows(store) == rows(expected)
     assert store.prepared is None
@@ -206,7 +259,7 @@ def test_the_end_of_a_session_may_come_in_another_way_than_planned(entry: Comman
     for each in (expected, store):
         each.apply_batch(log)
     finish(store.prepare(SessionDestroy(HOLDER), 13).steps)
-    assert store.apply_batch(end) == expected.apply_batch(end)
+    assert store.apply_batch(end[:1]) + store.apply_batch(end[1:]) == expected.apply_batch(end)
     assert rows(store) == rows(expected)
     assert store.session(HOLDER) is None
     assert check(store) == []

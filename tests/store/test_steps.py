@@ -63,6 +63,7 @@ def test_whatever_the_pauses_the_engine_holds_the_same_bytes(
     expected, expected_heard, expected_results = at_once(log, random.Random(seed))
     monkeypatch.setattr(store_module, "WRITE_AT_ONCE", seed % 3 * 10)
     monkeypatch.setattr(kv, "FORESEEN", seed % 2 * 300_000)
+    monkeypatch.setattr(kv, "MANY", 1)
     sizes = random.Random(seed)
     store, heard = listening(MemoryEngine())
     results: list[Result] = []
@@ -87,16 +88,12 @@ def test_whatever_the_pauses_the_engine_holds_the_same_bytes(
     assert check(store) == []
 
 
-@pytest.mark.parametrize("prepared", [True, False])
-def test_the_rows_of_a_large_deletion_are_freed_in_steps(prepared: bool) -> None:
+def test_the_rows_of_a_large_deletion_are_freed_in_steps() -> None:
     """Dropped together they would keep the loop for 18 ms when 100,000 keys are deleted."""
     keys = 1000
     store = Store(MemoryEngine())
     store.apply_batch([(index, KvSet(b"k%d" % index, b"")) for index in range(1, keys + 1)])
-    delete = KvDeleteTree(b"k")
-    if prepared:
-        finish(store.prepare(delete, keys + 1).steps)
-    list(store.applying([(keys + 1, delete)]))
+    list(store.applying([(keys + 1, KvDeleteTree(b"k"))]))
     assert store.count() == 0
     steps = sum(
         1 for rows in store.leftovers for _ in rows
@@ -149,3 +146,13 @@ def test_a_command_that_scans_again_and_again_sees_what_it_wrote() -> None:
     one_batch.apply_batch(log)
     expected, _, _ = at_once(log, random.Random(1))
     assert one_batch.digest == expected.digest
+
+
+def test_a_prepared_tree_keeps_none_of_its_rows() -> None:
+    """The engine has them; a dictionary of a million grows in steps of 0.1 s."""
+    store = Store(MemoryEngine())
+    store.apply_batch([(index, KvSet(b"k%d" % index, b"")) for index in range(1, 3001)])
+    prepared = store.prepare(KvDeleteTree(b"k"), 3001)
+    assert max(len(prepared._written.overlay) for _ in prepared.steps) < 1000
+    store.apply_batch([(3001, KvDeleteTree(b"k"))])
+    assert (store.count(), prepared.is_due) == (0, True)

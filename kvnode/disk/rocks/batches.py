@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
-from itertools import islice
+from collections.abc import Iterable
+from heapq import merge
+from itertools import chain, islice, pairwise
 from typing import Any, Final
 
 from kvnode.store.engine import Write
-from kvnode.store.steps import Steps
+from kvnode.store.steps import Steps, drained
 
 PART_ROWS: Final = 20
 """Rows added to a large batch in one step."""
+RUN_ROWS: Final = 2048
+"""Rows that are sorted in one step."""
 WRITE_OVERHEAD: Final = 64
 """Bytes counted per write besides key and value; more than the buffer needs, so that miles are short."""
 
@@ -29,32 +32,30 @@ def add_rows(writes: Any, batch: Iterable[Write]) -> int:
     return size
 
 
-def add_in_order(table: Any, batch: Collection[Write]) -> Steps[None]:
+def add_in_order(table: Any, batch: Iterable[Write]) -> Steps[None]:
     """Add a batch to a table that is being written, which wants its rows in byte order."""
-    for rows in (yield from _in_order(batch)):
-        while rows:
-            part = rows[-PART_ROWS:]
-            del rows[-PART_ROWS:]  # to free all of them at the end would be one long step
-            for key, value in reversed(part):
-                if value is None:
-                    del table[key]
-                else:
-                    table[key] = value
+    for runs in (yield from _sorted_runs(batch)):
+        follow = all(one[-1] < other[0] for one, other in pairwise(runs))
+        each = [drained(run) for run in runs]
+        rows = chain(*each) if follow else merge(*each)
+        while part := list(islice(rows, PART_ROWS)):
+            add_rows(table, part)
             yield
 
 
-def _in_order(batch: Collection[Write]) -> Steps[list[list[Write]]]:
-    """Sort a batch by its keys, in parts by their first byte: within one most come in order. Each part begins
-    with its last row.
-    """
-    parts: defaultdict[int, list[Write]] = defaultdict(list)
+def _sorted_runs(batch: Iterable[Write]) -> Steps[list[list[list[Write]]]]:
+    """Cut a batch into sorted runs, apart by the first byte of their keys: there most rows come in order."""
+    parts: defaultdict[int, list[list[Write]]] = defaultdict(lambda: [[]])
     rows = iter(batch)
     while some := list(islice(rows, PART_ROWS)):
         for row in some:
-            parts[row[0][0]].append(row)
+            runs = parts[row[0][0]]
+            if len(runs[-1]) == RUN_ROWS:
+                runs[-1].sort()
+                runs.append([])
+            runs[-1].append(row)
         yield
-    for part in parts.values():
-        part.sort()
-        part.reverse()
+    for runs in parts.values():
+        runs[-1].sort()
         yield
     return [parts[first] for first in sorted(parts)]

@@ -22,7 +22,7 @@ between. The result has the newest applied index and a hole in its middle. So ea
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import islice
@@ -174,8 +174,12 @@ def _rows(
         raise failed(error, "the state engine could not be scanned") from error
 
 
-def _seek(iterator: Any, start: bytes) -> None:
-    if start:
+def _seek(iterator: Any, start: bytes, stop: bytes, *, reverse: bool) -> None:
+    if reverse:
+        iterator.seek_for_prev(stop)
+        if iterator.valid() and iterator.key() == stop:
+            iterator.prev()
+    elif start:
         iterator.seek(start)
     else:
         iterator.seek_to_first()
@@ -188,32 +192,36 @@ def _empty() -> Rows:
 class RocksSnapshot:
     """A consistent view of one moment; may be read in another thread.
 
-    It is one RocksDB iterator, so one scan at a time: opening another moves the first one.
+    It is one RocksDB iterator, so one scan at a time: opening another moves the first one. That iterator has
+    no upper bound: each step goes on to the next row that is alive, over any number of deleted ones, 0.3 µs
+    each. So the engine itself is read for as long as nothing was written to it; most views end before.
     """
 
-    __slots__ = ("_failed", "_forget", "_iterator")
+    __slots__ = ("_engine", "_iterator", "_writes")
 
-    def __init__(
-        self,
-        iterator: Any,
-        forget: Callable[[RocksSnapshot], None],
-        failed: Callable[[Exception, str], MustStop],
-    ) -> None:
-        """Wrap an iterator; ``forget`` is called once, when the snapshot is closed; ``failed``
-        translates an error.
-        """
+    def __init__(self, engine: RocksEngine, iterator: Any) -> None:
+        """Wrap an iterator that has just been made."""
+        self._engine = engine
         self._iterator = iterator
-        self._forget = forget
-        self._failed = failed
+        self._writes = engine.writes
 
     def _open(self) -> Any:
         if self._iterator is None:
             raise InvariantBroken("a closed snapshot was read")
         return self._iterator
 
+    @property
+    def _is_present(self) -> bool:
+        """Whether no write has begun since. Another thread has to ask again after it has read."""
+        return self._engine.writes == self._writes
+
     def get(self, key: bytes) -> bytes | None:
         """Return the value, or None, see ``EngineSnapshot``; as fast as the engine's own."""
         iterator = self._open()
+        if self._is_present:
+            found = self._engine.read(key)
+            if self._is_present:
+                return found
         try:
             iterator.seek(key)
             if iterator.valid():
@@ -221,34 +229,33 @@ class RocksSnapshot:
                 return value
             iterator.status()  # an unreadable block ends it, too
         except Exception as error:
-            raise self._failed(error, "the state engine could not be read") from error
+            raise self._engine.failed(error, "the state engine could not be read") from error
         return None
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         """Yield ``[start, stop)``, see ``EngineSnapshot``."""
         iterator = self._open()
-        if stop is None:
-            stop = OWN
-        try:
-            if not reverse:
-                _seek(iterator, start)
-            else:
-                iterator.seek_for_prev(stop)
-                if iterator.valid() and iterator.key() == stop:
-                    iterator.prev()
-        except Exception as error:
-            raise self._failed(error, "the state engine could not be scanned") from error
-        return _rows(iterator, start, stop, self._failed, reverse=reverse)
+        if self._is_present:
+            rows = self._engine.scan(start, stop, reverse=reverse)
+            if self._is_present:
+                return rows
+        return self._engine.walk(iterator, start, OWN if stop is None else stop, reverse=reverse)
 
     def close(self) -> None:
         """Release the view."""
         if self._iterator is not None:
             self._iterator = None
-            self._forget(self)
+            self._engine.snapshots.discard(self)
 
 
 class RocksEngine:
-    """An ordered map in a directory, see ``Engine``."""
+    """An ordered map in a directory, see ``Engine``.
+
+    Attributes:
+        path: The directory.
+        snapshots: Those that are open.
+        writes: How many have begun.
+    """
 
     __slots__ = (
         "_closed",
@@ -257,9 +264,10 @@ class RocksEngine:
         "_on_close",
         "_on_corrupt",
         "_recent",
-        "_snapshots",
         "_tables",
         "path",
+        "snapshots",
+        "writes",
     )
 
     def __init__(
@@ -285,7 +293,8 @@ class RocksEngine:
         self._on_corrupt = on_corrupt
         self._closed = False
         self._tables = 0
-        self._snapshots: set[RocksSnapshot] = set()
+        self.writes = 0
+        self.snapshots: set[RocksSnapshot] = set()
         self._recent = RecentRows(spare_bytes(config.recent_keys_bytes))
         try:
             if not create:
@@ -308,7 +317,7 @@ class RocksEngine:
             max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN), newest
         )
 
-    def _failed(self, error: Exception, what: str) -> MustStop:
+    def failed(self, error: Exception, what: str) -> MustStop:
         """Translate an error; damage is told to whoever must stop the node, whoever ran into it."""
         stop = _translate(error, f"{what} (in {self.path})")
         if isinstance(stop, CorruptLog):
@@ -320,11 +329,16 @@ class RocksEngine:
         recent = self._recent.get(key)
         if recent is not None:
             return recent
+        value = self.read(key)
+        self._recent.add(key, value)
+        return value
+
+    def read(self, key: bytes) -> bytes | None:
+        """The same from RocksDB itself, in any thread."""
         try:
             value: bytes | None = self._db.get(key)
         except Exception as error:
-            raise self._failed(error, "the state engine could not be read") from error
-        self._recent.add(key, value)
+            raise self.failed(error, "the state engine could not be read") from error
         return value
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
@@ -338,23 +352,42 @@ class RocksEngine:
             # Else the step behind the last row would walk over deleted rows to the next live one.
             options.set_iterate_upper_bound(stop)
             iterator = self._db.iter(options)
-            if reverse:
-                iterator.seek_to_last()
-            else:
-                _seek(iterator, start)
         except Exception as error:
-            raise self._failed(error, "the state engine could not be scanned") from error
-        return _rows(iterator, start, stop, self._failed, reverse=reverse)
+            raise self.failed(error, "the state engine could not be scanned") from error
+        return self.walk(iterator, start, stop, reverse=reverse)
+
+    def walk(self, iterator: Any, start: bytes, stop: bytes, *, reverse: bool) -> Rows:
+        """Yield ``[start, stop)`` as an iterator sees it."""
+        try:
+            _seek(iterator, start, stop, reverse=reverse)
+        except Exception as error:
+            raise self.failed(error, "the state engine could not be scanned") from error
+        return _rows(iterator, start, stop, self.failed, reverse=reverse)
 
     def write(self, batch: Sequence[Write]) -> None:
         """Apply a batch; not synced."""
         try:
             writes = WriteBatch(raw_mode=True)
-            self._milestones.mark(writes, add_rows(writes, batch))
-            self._db.write(writes)
+            self._commit(writes, add_rows(writes, batch))
             self._recent.update(batch)
         except Exception as error:
-            raise self._failed(error, "the state engine could not be written") from error
+            raise self.failed(error, "the state engine could not be written") from error
+
+    def _commit(self, writes: Any, size: int) -> None:
+        self._milestones.mark(writes, size)
+        self.writes += 1
+        self._db.write(writes)
+
+    def note_empty(self, start: bytes, stop: bytes) -> None:
+        """Lay one mark over the deleted rows of a range: else each scan there walks over all of them until
+        they are compacted, which a quiet engine never does.
+        """
+        try:
+            writes = WriteBatch(raw_mode=True)
+            writes.delete_range(start, stop)
+            self._commit(writes, len(start) + len(stop) + WRITE_OVERHEAD)
+        except Exception as error:
+            raise self.failed(error, "the state engine could not be written") from error
 
     def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
         """Apply a large batch. RocksDB takes a batch in one go, about 1 µs a row, and the interpreter is
@@ -371,8 +404,7 @@ class RocksEngine:
                 size += add_rows(writes, part)
                 yield
             if 0 < size < TABLE_BYTES:
-                self._milestones.mark(writes, size)
-                self._db.write(writes)
+                self._commit(writes, size)
                 self._recent.update(batch)
             else:
                 del writes
@@ -380,9 +412,9 @@ class RocksEngine:
         except MustStop:
             raise
         except Exception as error:
-            raise self._failed(error, "the state engine could not be written") from error
+            raise self.failed(error, "the state engine could not be written") from error
 
-    def preparing(self, batch: Collection[Write]) -> Steps[Table]:
+    def preparing(self, batch: Iterable[Write]) -> Steps[Table]:
         """Write a table that ``writing`` takes in."""
         table = self._new_table()
         try:
@@ -392,7 +424,7 @@ class RocksEngine:
             table.close()
             if isinstance(error, MustStop) or not isinstance(error, Exception):
                 raise
-            raise self._failed(error, "the state engine could not be written") from error
+            raise self.failed(error, "the state engine could not be written") from error
         return table
 
     def _write_table(self, batch: Collection[Write], *below: Table) -> Steps[None]:
@@ -407,6 +439,7 @@ class RocksEngine:
             yield partial(self._complete, table)
             options = IngestExternalFileOptions()
             options.set_move_files(True)
+            self.writes += 1
             self._db.ingest_external_file([str(each.path) for each in (*below, table)], options)
             self._recent.forget()
             self._milestones.took_table()
@@ -424,7 +457,7 @@ class RocksEngine:
         try:
             table.complete(self._db.flush)
         except Exception as error:
-            raise self._failed(error, "the state engine could not be written") from error
+            raise self.failed(error, "the state engine could not be written") from error
 
     def flush(self) -> None:
         """Sync RocksDB's write-ahead log, and with it everything written so far.
@@ -437,7 +470,7 @@ class RocksEngine:
             self._db.flush_wal(True)
             failed = self._db.property_int_value("rocksdb.background-errors")
         except Exception as error:
-            raise self._failed(error, "the state engine could not be synced") from error
+            raise self.failed(error, "the state engine could not be synced") from error
         if failed:
             raise DiskFailed(f"the state engine counts {failed} failed background writes")
 
@@ -471,7 +504,7 @@ class RocksEngine:
         except MustStop:
             raise
         except Exception as error:
-            raise self._failed(error, "the state engine could not be compacted") from error
+            raise self.failed(error, "the state engine could not be compacted") from error
 
     def memory(self) -> dict[str, int]:
         """Return the bytes that each kind of RocksDB's memory takes; nothing once it is closed."""
@@ -483,10 +516,10 @@ class RocksEngine:
     def snapshot(self) -> RocksSnapshot:
         """Open a consistent view of this moment."""
         try:
-            snapshot = RocksSnapshot(self._db.iter(), self._snapshots.discard, self._failed)
+            snapshot = RocksSnapshot(self, self._db.iter())
         except Exception as error:
-            raise self._failed(error, "the state engine could not be read") from error
-        self._snapshots.add(snapshot)
+            raise self.failed(error, "the state engine could not be read") from error
+        self.snapshots.add(snapshot)
         return snapshot
 
     def close(self) -> None:
@@ -499,7 +532,7 @@ class RocksEngine:
         if self._closed:
             return
         self._closed = True
-        for snapshot in list(self._snapshots):
+        for snapshot in list(self.snapshots):
             snapshot.close()
         self._recent.close()
         database, self._db = self._db, _CLOSED

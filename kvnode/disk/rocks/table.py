@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from threading import Lock
 from typing import Any
@@ -34,7 +34,7 @@ class Table:
         self._completing = False
         self._given_up = False
 
-    def add(self, batch: Collection[Write]) -> Steps[None]:
+    def add(self, batch: Iterable[Write]) -> Steps[None]:
         """Add a batch, in steps. The next thing to be done is ``complete``."""
         yield from add_in_order(self.rows, batch)
         self._completing = True

@@ -150,20 +150,23 @@ class Forwarder:
         self.follow(leader)
         pending, window = self._pending, self._window
         while pending.writes and window.is_open:
-            batch: list[WriteRequest] = []
-            for request in self._take_writes(leader, pending.writes):
-                if request.travels_alone or self._is_large_deletion(request):
-                    # Nobody shall wait with it: it travels alone, and takes no place from others.
-                    wait_s = self._settings.deletion_wait_s
-                    self._send_writes(_Window(leader), leader, [request], wait_s=wait_s)
-                else:
-                    batch.append(request)
-            self._send_writes(window, leader, batch)
+            self._send_writes(window, leader, self._take_batch(leader, pending.writes))
         while pending.long_writes and window.is_open and window.long_writes < LONG_REQUESTS_MAX:
-            batch = self._take_writes(leader, pending.long_writes)
-            self._send_writes(window, leader, batch, long=1)
+            self._send_writes(window, leader, self._take_batch(leader, pending.long_writes), long=1)
         if pending.reads and len(window.reads) < READ_REQUESTS_MAX:
             self._send_reads(window, leader, pending.take_reads(SENT))
+
+    def _take_batch(self, leader: NodeId, queue: deque[WriteRequest]) -> list[WriteRequest]:
+        """Take the writes that travel together, and send the large deletions among them."""
+        batch: list[WriteRequest] = []
+        for request in self._take_writes(leader, queue):
+            if request.travels_alone or self._is_large_deletion(request):
+                # Nobody shall wait with it: it travels alone, and takes no place from others.
+                wait_s = self._settings.deletion_wait_s
+                self._send_writes(_Window(leader), leader, [request], wait_s=wait_s)
+            else:
+                batch.append(request)
+        return batch
 
     def _take_writes(self, leader: NodeId, queue: deque[WriteRequest]) -> list[WriteRequest]:
         batch: list[WriteRequest] = []

@@ -24,7 +24,7 @@ from kvnode.store.acl import without_permit
 from kvnode.store.commands import Command
 from kvnode.store.idempotency import Idempotent
 from kvnode.store.kv import KvDeleteTree
-from kvnode.store.prepared import PREPARABLE
+from kvnode.store.prepared import parts_of
 
 AHEAD_MIN: Final = 64
 AHEAD_MAX: Final = 8192
@@ -104,8 +104,11 @@ class LargeDeletions:
 
     def is_large(self, request: WriteRequest) -> bool:
         """Whether a write deletes a large tree, or as much in another way."""
-        command, keys = _command_of(request), self._node.settings.prepared_keys_min
-        return type(command) in PREPARABLE and self._node.store.is_large(command, keys)
+        return self._large_part(request) is not None
+
+    def _large_part(self, request: WriteRequest) -> Command | None:
+        node = self._node
+        return node.store.large_part(_command_of(request), node.settings.prepared_keys_min)
 
     def take_due(self) -> list[WriteRequest]:
         """Return the one that is to be proposed now, before everything else; most of the time none.
@@ -127,7 +130,10 @@ class LargeDeletions:
                 ahead = AHEAD_MIN + round(rate * _S_PER_KEY * node.store.count())
                 self._at = Index(log.last_index + 1 + min(ahead, AHEAD_MAX))
                 self._until = now + (waiting[0].deadline - now) / 2
-                self._prepare(_command_of(waiting[0]))
+                part = self._large_part(waiting[0])
+                if part is not None:  # else it has shrunk, and is proposed in the next turn
+                    self._prepare(part)
+                node.wake()
             return []
         missing = self._at - 1 - log.last_index
         queued = len(pending.writes) + len(pending.long_writes)
@@ -190,7 +196,7 @@ def _ignore(_value: None, _error: KvnodeError | None) -> None:
 
 def may_be_large(request: WriteRequest) -> bool:
     """Whether a write is of a kind that may be kept, whatever this node's store holds."""
-    return type(_command_of(request)) in PREPARABLE
+    return bool(parts_of(_command_of(request)))
 
 
 def _command_of(request: WriteRequest) -> Command:

@@ -172,12 +172,13 @@ class Applier:
 
     def _applying(self, committed: Sequence[Entry]) -> Steps[None]:
         pending, store = self._pending, self._node.store
-        prepared_at = store.prepared.at if store.prepared is not None else 0
+        # What is prepared is a batch of its own.
+        alone = () if store.prepared is None else (store.prepared.at, store.prepared.at + 1)
         batch: list[tuple[int, Command | None]] = []
         first = size = 0
         membership_changed = False
         for at, (index, term, kind, data) in enumerate(committed):
-            if len(batch) == ENTRIES_AT_ONCE or size >= BYTES_AT_ONCE or index == prepared_at:
+            if len(batch) == ENTRIES_AT_ONCE or size >= BYTES_AT_ONCE or index in alone:
                 yield from self._run(committed[first:at], batch, membership_changed)
                 batch, first, size, membership_changed = [], at, 0, False
             size += len(data)

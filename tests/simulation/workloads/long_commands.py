@@ -21,6 +21,7 @@ from kvnode.store.kv import KvDeleteTree, KvSet
 from kvnode.store.locks import SessionDestroy
 from kvnode.store.restore import RestoreFinish, RestorePiece
 from kvnode.store.results import Value
+from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode
@@ -72,9 +73,10 @@ class LongCommands(Workload):
             session, ttl_ns = holder if prefix == LOCKED else "", 10**9 if prefix == TIMED else 0
             names = [prefix + b"%04d" % number for number in range(KEYS[prefix])]
             rows += [key_row(name, session=session, ttl_ns=ttl_ns) for name in names]
+        replaced = (TxnOp(Verb.DELETE_TREE, DELETED), TxnOp(Verb.SET, DELETED + b"0007", b"new"))
         work: list[Command] = [
             SessionDestroy(holder),
-            KvDeleteTree(DELETED),
+            KvDeleteTree(DELETED) if (self._restores + self.bench.seed) % 2 else Txn(replaced, 0),
             KvCopy(COPIED, b"copy/", True, False, True, None, 10**6, 10**9, 100),
         ]
         rng.shuffle(work)
@@ -84,7 +86,7 @@ class LongCommands(Workload):
 
     def committed(self, index: int, command: Command, value: Value) -> None:
         if isinstance(
-            command, RestorePiece | RestoreFinish | SessionDestroy | KvDeleteTree | KvCopy
+            command, RestorePiece | RestoreFinish | SessionDestroy | KvDeleteTree | KvCopy | Txn
         ):
             self._last = f"{index}: {command!r:.80}"
             self.bench.note(f"long {type(command).__name__}")
