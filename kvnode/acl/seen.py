@@ -29,7 +29,6 @@ from kvnode.store.registry_records import (
     decode_node,
     decode_service,
 )
-from kvnode.store.results import TxnOutcome
 from kvnode.store.store import Store
 from kvnode.store.txn import Txn
 from kvnode.store.view import View
@@ -254,15 +253,6 @@ class SeenStore(Store):
         """Open a view of this moment, for reads that may be long."""
         return _View(self.engine.snapshot(), self._meta, self.restored_index)
 
-    def evaluate(self, command: Txn) -> TxnOutcome:
-        """Run a transaction and keep nothing of it.
-
-        Raises:
-            OperationsDenied: Some of it is not allowed.
-        """
-        judge_operations(self._authorizer, command, self._whole)
-        return super().evaluate(command)
-
     def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:
         """Return a key's newest revisions; raises as ``get``."""
         self._ask(key)
@@ -305,6 +295,16 @@ def judge(store: Store, needs: Iterable[Need]) -> None:
     if isinstance(store, SeenStore):
         for need in needs:
             need.judge(store._authorizer)
+
+
+def judge_transaction(store: Store, command: Txn) -> None:
+    """The same for a transaction that is evaluated.
+
+    Raises:
+        OperationsDenied: Some of it is not allowed.
+    """
+    if isinstance(store, SeenStore):
+        judge_operations(store._authorizer, command, store._whole)
 
 
 UNKNOWN: Final = -1

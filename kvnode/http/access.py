@@ -25,7 +25,7 @@ from kvnode.acl.rules import Access
 from kvnode.acl.seen import SeenStore
 from kvnode.errors import KvnodeError, PermissionDenied
 from kvnode.http.context import HttpSettings
-from kvnode.http.operations import ChangedSince, Watch
+from kvnode.http.operations import ChangedSince, Listing, Watch
 from kvnode.http.query import parse_options
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
@@ -165,7 +165,7 @@ class AccessControl:
     def watch(self, secret: str, watch: Watch) -> Watch:
         """Return a watch that is woken by everything, and sees only what its owner may see."""
 
-        def has_news(_whole: Store, changed_since: ChangedSince) -> bool:
+        def has_news(_whole: Store, changed_since: ChangedSince) -> bool | Listing:
             store = self._find(secret).store
 
             def seen_since(index: int, prefix: bytes) -> bool | None:

@@ -16,12 +16,13 @@ import asyncio
 import random
 from collections import deque
 from functools import partial
-from time import perf_counter
 
 from kvnode.errors import KvnodeError, Overloaded
 from kvnode.http.gate import Gate
-from kvnode.http.operations import Watch
+from kvnode.http.lists import Listed, Lists
+from kvnode.http.operations import Listing, Watch
 from kvnode.http.query import Options
+from kvnode.http.turns import Share
 from kvnode.ports import Done, Scheduler, Timer
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.watches import Watcher
@@ -61,6 +62,7 @@ class Blocking:
         self,
         replica: ReplicaFacade,
         gate: Gate,
+        lists: Lists,
         loop: Scheduler | None = None,
         rng: random.Random | None = None,
         turn_s: float = TURN_S,
@@ -68,14 +70,13 @@ class Blocking:
         """Nobody is waiting. Time and chance: the running loop's and the process's own, or as given."""
         self._replica = replica
         self._gate = gate
+        self._lists = lists
         self._loop: Scheduler = loop or asyncio.get_running_loop()
         self._rng = rng or random.Random()
         self._parked: dict[Parked, None] = {}
         self._due: dict[Consistency, deque[Parked]] = {}
         """Who waits for a read that is under way, in order."""
-        self._turn_s = turn_s
-        self._turn_ends: float | None = None
-        """When this turn of the loop has looked at enough; None: it has looked at nobody yet."""
+        self._share = Share(turn_s, self._loop)
         self._closing = False
 
     def start(self, options: Options, watch: Watch, done: Done[ReadView]) -> Parked:
@@ -109,7 +110,8 @@ class Blocking:
 
     def _begin(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
         """Its own first read is done. Whoever stands in the queue comes before it."""
-        if error is None and (parked.options.consistency in self._due or not self._has_time()):
+        is_behind = parked.options.consistency in self._due
+        if error is None and (is_behind or not self._share.has_time(_LATER_S)):
             self._look_later(parked)
         else:
             self._look(parked, view, error)
@@ -120,15 +122,26 @@ class Blocking:
         if parked.settled:
             return
         try:
-            if not (error or parked.final or self._closing or self._has_news(parked.watch)):
-                self._park(parked)
+            if not (error or parked.final or self._closing) and self._waits(parked):
                 return
         except KvnodeError as problem:
             view, error = None, problem
         self._answer(parked, view, error)
 
-    def _has_news(self, watch: Watch) -> bool:
-        return watch.has_news(self._replica.store, self._replica.watches.changed_since)
+    def _waits(self, parked: Parked) -> bool:
+        """Park it unless there is news. Where that takes long to find out, it waits meanwhile."""
+        store = self._replica.store
+        news = parked.watch.has_news(store, self._replica.watches.changed_since)
+        if news and not isinstance(news, Listing):
+            return False
+        self._park(parked)
+        if isinstance(news, Listing):
+            self._lists.build(news.store or store, news.wanted, partial(self._found_out, parked))
+        return True
+
+    def _found_out(self, parked: Parked, listed: Listed | None, _error: Exception | None) -> None:
+        if not parked.settled and (listed is None or listed.index > parked.options.index):
+            self._expire(parked)
 
     def _answer(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
         parked.settled = True
@@ -205,7 +218,7 @@ class Blocking:
         """Look at those in front; the others get a read of their own, or the same error."""
         due = self._due[consistency]
         try:
-            while due and self._has_time():
+            while due and self._share.has_time(_LATER_S):
                 self._look(due.popleft(), view, error)
         finally:
             if not due:
@@ -214,16 +227,3 @@ class Blocking:
                 self._read(consistency)
             else:
                 self._loop.call_soon(self._woken, consistency, None, error)
-
-    def _has_time(self) -> bool:
-        """Whether this turn of the loop may look at one more; the first one always may."""
-        now = perf_counter()
-        if self._turn_ends is None:
-            self._turn_ends = now + self._turn_s
-            self._loop.call_soon(self._end_turn)
-            return True
-        self._turn_ends -= _LATER_S
-        return now < self._turn_ends
-
-    def _end_turn(self) -> None:
-        self._turn_ends = None

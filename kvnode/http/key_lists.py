@@ -88,6 +88,20 @@ class Wanted(NamedTuple):
         yield index
 
 
+class IndexOf(NamedTuple):
+    """Only the index that a list of a prefix has: to find it takes reading every key there."""
+
+    prefix: bytes
+
+    def moment(self, store: Store) -> Moment:
+        """See ``lists.Question``."""
+        return store.moment
+
+    def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:
+        """See ``lists.Question``."""
+        return Body(bytes_max, ARRAY, ""), view.walk(self.prefix, lambda _raw, _record: None)
+
+
 def _add(encode: Encoder, add: Callable[[bytes], None], raw: bytes, record: bytes) -> None:
     add(encode(raw, record))
 

@@ -1,10 +1,10 @@
 """Answers that may be long, such as lists, built a little at a time from one moment of the store.
 
-A short list is answered within the read's own completion. A long one goes on in later turns of the loop,
-a few milliseconds in each, on a view that stands still meanwhile: so the answer is one moment's state, and
-heartbeats are never late because somebody listed everything (RC-11, RC-69). Long lists are bounded in
-number, the others wait their turn, and in bytes (RC-67). Whoever asks for the same list of the same state
-gets the same bytes.
+A short list is answered within the read's own completion, unless others have used up that turn's share. A
+long one goes on in later turns, a few milliseconds in each, on a view that stands still meanwhile: so
+the answer is one moment's state, and heartbeats are never late because somebody listed everything (RC-11,
+RC-69). Long lists are bounded in number, the others wait their turn, and in bytes (RC-67). Whoever asks for
+the same list of the same state gets the same bytes.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from kvnode.errors import InvariantBroken, NotNow
 from kvnode.http.context import HttpSettings
 from kvnode.http.items import Body
 from kvnode.http.shared import Shared
+from kvnode.http.turns import Share
 from kvnode.ports import Scheduler
 from kvnode.store.store import Moment, Store
 from kvnode.store.view import View
@@ -73,6 +74,9 @@ class Lists:
         """Long lists that go on in later turns."""
         self._waiting: dict[tuple[str, Question], tuple[Callable[[], Store], list[Done]]] = {}
         """Long lists that have no place yet, in order, by who sees them."""
+        self._share = Share(settings.list_turn_s, self._loop)
+        self._late: deque[tuple[Callable[[], Store], Question, Done]] = deque()
+        """Lists, long or short, that came when the share of a turn was used up."""
 
     def build(
         self, store: Store, wanted: Question, done: Done, find: Callable[[], Store] | None = None
@@ -82,20 +86,52 @@ class Lists:
         A list that has to wait is one of the moment at which it starts: newer, never older. ``find`` then
         gives the store by the access rules of that moment; without it they do not matter.
         """
+        if self._joins(store, wanted, done):
+            return
+        find = find or (lambda: store)
+        if not self._late and self._share.has_time():
+            self._begin(_Job(store, wanted, self._settings, [done]), find)
+            return
+        if not self._late:
+            self._loop.call_soon(self._begin_late)
+        self._late.append((find, wanted, done))
+
+    def _joins(self, store: Store, wanted: Question, done: Done) -> bool:
+        """Share the same list with others, if it is finished, waits or is under way."""
         moment = wanted.moment(store)
         listed: Listed | None = self._finished[moment.rows].find(moment, wanted)
         if listed is not None:
             done(listed, None)
-            return
+            return True
         waiting = self._waiting.get((store.viewer, wanted))
         if waiting is not None:
             waiting[1].append(done)
-            return
+            return True
         for active in self._active:
             if active.wanted == wanted and active.at == moment:
                 active.dones.append(done)
-                return
-        job = _Job(store, wanted, self._settings, [done])
+                return True
+        return False
+
+    def _begin_late(self) -> None:
+        late = self._late
+        try:
+            while late and self._share.has_time():
+                find, wanted, done = late.popleft()
+                try:
+                    store = find()
+                    if self._joins(store, wanted, done):
+                        continue
+                    job = _Job(store, wanted, self._settings, [done])
+                except Exception as error:  # noqa: BLE001  # whatever it is, it is the answer
+                    done(None, error)
+                else:
+                    self._begin(job, find)
+        finally:
+            if late:
+                self._loop.call_soon(self._begin_late)
+
+    def _begin(self, job: _Job, find: Callable[[], Store]) -> None:
         if job.advance(self._settings.list_turn_s):
             self._deliver(job)
         elif len(self._active) < self._settings.long_lists_max:
@@ -103,7 +139,7 @@ class Lists:
             self._loop.call_soon(self._go_on, job)
         else:
             job.close()
-            self._waiting[store.viewer, wanted] = (find or (lambda: store), job.dones)
+            self._waiting[job.at.viewer, job.wanted] = (find, job.dones)
 
     def _go_on(self, job: _Job) -> None:
         if not job.advance(self._settings.list_turn_s):

@@ -74,8 +74,9 @@ class Watch(NamedTuple):
     """``KEYS``, ``SESSIONS``, ``REGISTRY`` or ``EVENTS``."""
     key: bytes
     is_prefix: bool
-    has_news: Callable[[Store, ChangedSince], bool]
-    """Whether there is something that the client does not know. Called when the store may be read."""
+    has_news: Callable[[Store, ChangedSince], bool | Listing]
+    """Whether there is something that the client does not know. Called when the store may be read. Where that
+    takes long to find out, a list: there is, if its index is above the client's."""
     patient: bool = False
     """Not every change of what it watches concerns this read: whoever is woken looks again, and waits on
     if there is nothing new."""

@@ -84,8 +84,8 @@ class HttpServer:
             bytes_max=settings.pending_bytes_max,
             streams_max=settings.streams_max,
         )
-        self._blocking = Blocking(context.replica, self.gate, turn_s=settings.list_turn_s)
         lists = Lists(settings)
+        self._blocking = Blocking(context.replica, self.gate, lists, turn_s=settings.list_turn_s)
         access = AccessControl(context.replica, settings) if settings.acl_enabled else None
         self._replica, self._access = context.replica, access
         runner = Runner(context.replica, lists, self._blocking, settings, access)

@@ -15,7 +15,6 @@ from kvnode.store import (
     idempotency,
     restore,
     txn_run,
-    view,
 )
 from kvnode.store.batch import Batch
 from kvnode.store.changes import (
@@ -37,8 +36,6 @@ from kvnode.store.records import (
     DELAYS,
     IDEMPOTENCY_COUNT,
     IDEMPOTENCY_ORDER,
-    KEY_MODIFY,
-    KEY_MODIFY_AT,
     KV,
     META_KEY,
     SESSIONS,
@@ -377,21 +374,6 @@ class Store:
     def session_index(self) -> int:
         """Index of the last session made or ended; as ``kv_index``."""
         return self._meta.session_index
-
-    def prefix_index(self, prefix: bytes) -> int:
-        """Index of a read of everything under ``prefix``, see ``view.prefix_index``."""
-        highest = 0
-        if prefix:
-            modify_of = KEY_MODIFY.unpack_from
-            with closing(self.engine.scan(*key_range(KV, prefix))) as rows:
-                for _, record in rows:
-                    modify = modify_of(record, KEY_MODIFY_AT)[0]
-                    if modify > highest:
-                        highest = modify
-        steps = view.prefix_index(self.engine.scan, self.engine.get, self._meta, prefix, highest)
-        for highest in steps:  # noqa: B007
-            pass
-        return max(highest, self.restored_index)
 
     def key_index(self, pair: KVPair) -> int:
         """Index of a read of one key."""

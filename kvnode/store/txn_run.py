@@ -51,6 +51,8 @@ def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
         step = _STEPS.get(op[0])
         if op.record is not None:
             reason = yield from _on_registry(run, op, op.record)
+        elif op[0] == Verb.GET_TREE:
+            reason = yield from _get_tree(run, op)
         else:
             reason = _fail(TxnErrorReason.UNKNOWN_VERB) if step is None else step(run, op)
         if reason is not None:
@@ -178,7 +180,7 @@ def _get_or_empty(run: _Run, op: TxnOp) -> _Failure | None:
     return run.read(run.batch.pair(op.key)[1] or KVPair(op.key, b"", 0, 0, 0, 0, ""))
 
 
-def _get_tree(run: _Run, op: TxnOp) -> _Failure | None:
+def _get_tree(run: _Run, op: TxnOp) -> Steps[_Failure | None]:
     found = []
     with closing(run.batch.scan(*key_range(KV, op.key))) as rows:
         for raw, record in rows:
@@ -186,6 +188,7 @@ def _get_tree(run: _Run, op: TxnOp) -> _Failure | None:
             failure = run.read(pair)
             if failure is not None:
                 return failure
+            yield
     # What the batch itself wrote comes first in a scan.
     run.pairs[len(run.pairs) - len(found) :] = sorted(found)
     return None
@@ -221,7 +224,6 @@ _STEPS: Final[dict[int, Callable[[_Run, TxnOp], _Failure | None]]] = {
     Verb.UNLOCK: _unlock,
     Verb.GET: _get,
     Verb.GET_OR_EMPTY: _get_or_empty,
-    Verb.GET_TREE: _get_tree,
     Verb.CHECK_INDEX: _check,
     Verb.CHECK_SESSION: _check,
     Verb.CHECK_NOT_EXISTS: _check_not_exists,

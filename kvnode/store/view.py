@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import closing
 
+from kvnode.store.batch import Batch
 from kvnode.store.engine import EngineSnapshot, Row, Rows, in_parts
 from kvnode.store.paging import Page, PageWalk
 from kvnode.store.records import (
@@ -28,6 +29,10 @@ from kvnode.store.records import (
     key_range,
 )
 from kvnode.store.registry_reads import Registry
+from kvnode.store.results import TxnOutcome
+from kvnode.store.steps import Steps
+from kvnode.store.txn import Txn
+from kvnode.store.txn_run import evaluate
 
 Visitor = Callable[[bytes, bytes], None]
 """Called with the raw key (see ``records``) and the record of each row, in byte order."""
@@ -51,8 +56,8 @@ class View:
     def walk(self, prefix: bytes, visit: Visitor) -> Iterator[int]:
         """Visit every key under a prefix and find the index of that read, a row per step.
 
-        The last number yielded is what ``Store.prefix_index`` returns for this moment; the ones
-        before mean nothing. At least one number is yielded.
+        The last number yielded is that index, see ``prefix_index``; the ones before mean nothing.
+        At least one number is yielded.
 
         Raises:
             CorruptLog: A record is not readable.
@@ -76,6 +81,10 @@ class View:
         """Return the reads of nodes, services and checks at this moment."""
         return Registry(self._snapshot, self.each_row)
 
+    def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
+        """Run a transaction on this moment, in steps, and keep nothing of it."""
+        return evaluate(Batch(self, self.meta), self.meta.applied_index + 1, command)
+
     def page(self, prefix: bytes, separator: bytes, page: Page) -> PageWalk:
         """Walk over one page of the names under a prefix, see ``paging``; its index is ``meta.kv_index``."""
         return PageWalk(self._snapshot, prefix, separator, page)
@@ -98,8 +107,8 @@ class View:
             yield None if row is None else (row[0][1:id_end].decode("ascii"), row[0][id_end:])
 
     def scan(self, start: bytes, stop: bytes) -> Rows:
-        """Yield raw keys and records with ``start <= key < stop``."""
-        return self._snapshot.scan(start, stop)
+        """Yield raw keys and records with ``start <= key < stop``; other rows may be read in between."""
+        return in_parts(self._snapshot.scan, start, stop)
 
     def rows(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the raw keys and records of one table, in byte order; in any one thread."""

@@ -37,7 +37,7 @@ from kvnode.store.store import Store
 from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import patches_classes
 from tests.store.checks import check
-from tests.store.reads import list_pairs
+from tests.store.reads import list_pairs, prefix_index
 
 SMALL = Config(write_buffer_bytes=64 * 1024, block_cache_bytes=256 * 1024)
 
@@ -263,7 +263,7 @@ def test_a_flipped_bit_in_a_table_is_never_served_and_never_ends_a_list(tmp_path
     with pytest.raises(CorruptLog):
         list(engine.scan(b"", None, reverse=True))
     with pytest.raises(CorruptLog):
-        store.prefix_index(b"0")
+        prefix_index(store, b"0")
     dump = store.dump()
     with pytest.raises(CorruptLog):
         list(dump)

@@ -10,6 +10,7 @@ import pytest
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.http.blocking import Blocking
 from kvnode.http.gate import Gate
+from kvnode.http.lists import Lists
 from kvnode.http.operations import KEYS, Watch
 from kvnode.http.query import NO_OPTIONS
 from kvnode.replica.facade import Consistency
@@ -185,7 +186,8 @@ async def test_watchers_of_one_service_share_what_was_made_once(server, fake, mo
 async def test_a_turn_answers_a_few_and_the_first_come_first(fake):
     """RC-69. No time at all for a turn: one watcher in each."""
     loop = asyncio.get_running_loop()
-    blocking = Blocking(fake, Gate(connections_max=1, requests_max=99, bytes_max=1), turn_s=0.0)
+    gate = Gate(connections_max=1, requests_max=99, bytes_max=1)
+    blocking = Blocking(fake, gate, Lists(HttpSettings(node_name="n")), turn_s=0.0)
     index = await put(fake, b"a", b"0")
     turn = 0
     answered: list[tuple[int, int, int]] = []

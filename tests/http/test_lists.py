@@ -9,7 +9,7 @@ from time import perf_counter
 
 import pytest
 
-from kvnode.errors import InvariantBroken
+from kvnode.errors import InvariantBroken, PermissionDenied
 from kvnode.http import HttpSettings
 from kvnode.http.key_lists import Wanted
 from kvnode.http.lists import Listed, Lists
@@ -172,3 +172,31 @@ async def test_a_list_above_the_bound_is_400_and_says_so(start: Start) -> None:
         "The setting is list_bytes_max."
     )
     assert (await node.wire("GET", "/v1/kv/p/?keys")).status == 200
+
+
+async def test_many_short_lists_share_the_time_of_a_turn() -> None:
+    """RC-69. No time at all for a turn: one list in each, in order, of the moment at which it begins."""
+    store, lists = filled(3), make(list_turn_s=0.0)
+    counts: list[tuple[int, int]] = []
+    for number in range(3):
+        wanted = ALL._replace(prefix=b"p/%05d" % number)
+        lists.build(store, wanted, lambda listed, _, n=number: counts.append((n, listed.count)))
+    assert counts == [(0, 1)]
+    store.apply_batch([(4, KvSet(b"p/00002/new", b""))])
+    await asyncio.sleep(0)
+    assert len(counts) == 2
+    await asyncio.sleep(0)
+    assert counts == [(0, 1), (1, 1), (2, 2)]
+
+
+async def test_who_waited_for_a_turn_is_judged_by_the_rules_of_then() -> None:
+    def gone() -> Store:
+        raise PermissionDenied
+
+    store, lists = filled(3), make(list_turn_s=0.0)
+    errors: list[Exception | None] = []
+    for prefix, find in ((b"a", None), (b"b", gone), (b"c", None)):
+        lists.build(store, ALL._replace(prefix=prefix), lambda _, error: errors.append(error), find)
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert [type(error) for error in errors] == [type(None), PermissionDenied, type(None)]

@@ -10,8 +10,10 @@ from typing import Any
 import pytest
 
 from kvnode.acl.documents import Grants, Policy, Role, Token, hashed, put, token_rows
+from kvnode.replica.watches import Watches
 from kvnode.store.acl import AclWrite
 from kvnode.store.commands import Command
+from kvnode.store.kv import KvSet
 from kvnode.store.locks import KvLock, SessionCreate
 from kvnode.store.records import RELEASE
 from kvnode.store.registry import Register
@@ -141,3 +143,55 @@ async def test_no_turn_reads_more_than_some_rows(
         answer = await measure(counted, lambda: node.wire("GET", path))  # noqa: B023
         assert json.loads(answer.body) == [], path
         assert counted.most <= ROWS_MAX < counted.all, path
+
+
+@pytest.fixture
+async def tree(start: Start, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Counted]:
+    """A node with a tree whose changes it does not remember, as after a start, and a newer key."""
+    monkeypatch.setattr(Watches, "changed_since", lambda *_: None)
+    node = await start(list_turn_s=0.0)
+    store = node.replica.store
+    names = [*(b"tree/%03d" % number for number in range(ROWS)), b"other"]
+    store.apply_batch(
+        list(enumerate((KvSet(name, b"") for name in names), store.applied_index + 1))
+    )
+    node.replica.next_index = store.applied_index + 1
+    counted = Counted()
+    for kind in (memory.MemoryEngine, memory.MemorySnapshot):
+        counted.watch(kind, monkeypatch)
+    return node, counted
+
+
+async def test_a_watcher_with_an_old_index_is_told_news_and_only_news(tree) -> None:
+    """Whether a tree has changed since shows only when all of it is read."""
+    node, counted = tree
+    index = node.replica.store.get(b"tree/%03d" % (ROWS - 1)).modify_index
+    path = "/v1/kv/tree/?keys&wait=30s&index="
+    answer = await measure(counted, lambda: node.wire("GET", f"{path}{index - 1}"))
+    assert len(json.loads(answer.body)) == ROWS
+    assert counted.most <= ROWS_MAX
+    node.replica.write(KvSet(b"other", b"again"), lambda *_: None)
+    counted.begin()
+    waiting = asyncio.ensure_future(node.wire("GET", f"{path}{index}"))
+    while counted.all < ROWS and not waiting.done():
+        await asyncio.sleep(0)
+        counted.end_turn()
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert (node.server.gate.parked, counted.most <= ROWS_MAX) == (1, True)
+    node.replica.write(KvSet(b"tree/new", b""), lambda *_: None)
+    assert len(json.loads((await waiting).body)) == ROWS + 1
+
+
+@pytest.mark.parametrize(
+    ("verbs", "status", "results"),
+    [(["get-tree"], 200, ROWS), (["delete-tree", "misspelt"], 409, 0)],
+)
+async def test_a_transaction_that_is_not_proposed_walks_its_trees_in_turns(
+    tree, verbs: list[str], status: int, results: int
+) -> None:
+    node, counted = tree
+    body = json.dumps([{"KV": {"Verb": verb, "Key": "tree/"}} for verb in verbs]).encode()
+    answer = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
+    assert (answer.status, len(json.loads(answer.body)["Results"] or ())) == (status, results)
+    assert counted.most <= ROWS_MAX < counted.all

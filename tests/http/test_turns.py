@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvnode.http.connections.turns import Share
+from kvnode.http.turns import Share
 
 
 async def begin(count: int, turn_s: float) -> list[tuple[int, int]]:

@@ -34,6 +34,12 @@ def list_keys(store: Store, prefix: bytes = b"") -> list[bytes]:
     return [raw[1:] for raw, _ in _rows(store, KV, prefix)]
 
 
+def prefix_index(store: Store, prefix: bytes) -> int:
+    """The index of a read of everything under a prefix."""
+    with closing(store.view()) as view:
+        return list(view.walk(prefix, lambda _raw, _record: None))[-1]
+
+
 def list_held(store: Store, session_id: str) -> list[bytes]:
     """The keys that a session holds, in byte order."""
     holder = session_id.encode()

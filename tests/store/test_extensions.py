@@ -21,7 +21,7 @@ from kvnode.store.store import Store
 from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_held, list_keys, list_pairs, list_tombstones
+from tests.store.reads import list_held, list_keys, list_pairs, list_tombstones, prefix_index
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -60,7 +60,7 @@ def test_a_key_with_a_time_to_live_is_listed_until_its_time_is_over(store: Store
     assert store.get(b"a") is None
     assert store.ttls() == []
     assert list_tombstones(store) == [(b"a", 2, False)]
-    assert store.prefix_index(b"a") == 2
+    assert prefix_index(store, b"a") == 2
 
 
 @pytest.mark.parametrize(

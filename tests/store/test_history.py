@@ -15,6 +15,7 @@ from kvnode.store.records import DELETE, RELEASE, Cause
 from kvnode.store.store import Store
 from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
+from tests.store.reads import prefix_index
 
 WHO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 START = Position(0, None)
@@ -255,9 +256,9 @@ def test_a_transaction_that_does_not_fit_leaves_nothing_behind(store: Store) -> 
 
 def test_trimming_moves_no_index_and_no_digest(store: Store) -> None:
     fill(store, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
-    before = (store.digest, store.kv_index(), store.prefix_index(b"a"))
+    before = (store.digest, store.kv_index(), prefix_index(store, b"a"))
     fill(store, TrimHistory(99))
-    assert (store.digest, store.kv_index(), store.prefix_index(b"a")) == before
+    assert (store.digest, store.kv_index(), prefix_index(store, b"a")) == before
     assert store.history_floor() == 3, "never above the entry itself"
 
 

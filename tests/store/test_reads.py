@@ -14,7 +14,7 @@ from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.paging import Page, PageWalk
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.store.reads import cut_names, list_keys, list_pairs, read_page
+from tests.store.reads import cut_names, list_keys, list_pairs, prefix_index, read_page
 
 
 def fill(store: Store, *commands: Command) -> None:
@@ -162,7 +162,7 @@ def test_rolled_up_names_and_their_pages_agree_with_the_definition(
 
 
 def test_an_empty_store_has_index_0_inside(store: Store) -> None:
-    assert (store.kv_index(), store.prefix_index(b""), store.prefix_index(b"a")) == (0, 0, 0)
+    assert (store.kv_index(), prefix_index(store, b""), prefix_index(store, b"a")) == (0, 0, 0)
 
 
 def test_entries_that_change_no_key_do_not_move_the_table_index(store: Store) -> None:
@@ -173,54 +173,54 @@ def test_entries_that_change_no_key_do_not_move_the_table_index(store: Store) ->
 def test_a_prefix_index_is_the_highest_modify_index_below(store: Store) -> None:
     names(store, b"a/x", b"a/y", b"b")
     fill(store, KvSet(b"a/x", b"2"), KvSet(b"b", b"2"))
-    assert store.prefix_index(b"a/") == 4
-    assert store.prefix_index(b"a/y") == 2
-    assert store.prefix_index(b"") == 5
+    assert prefix_index(store, b"a/") == 4
+    assert prefix_index(store, b"a/y") == 2
+    assert prefix_index(store, b"") == 5
 
 
 def test_a_prefix_with_nothing_ever_below_has_the_tables_index(store: Store) -> None:
     names(store, b"a/x", b"b")
-    assert store.prefix_index(b"c/") == 2
+    assert prefix_index(store, b"c/") == 2
 
 
 def test_tombstones_below_a_prefix_hold_its_index(store: Store) -> None:
     """A prefix index cannot fall back by a deletion."""
     names(store, b"a/x", b"a/y", b"b")
     fill(store, KvDelete(b"a/y"), KvSet(b"b", b"2"))
-    assert store.prefix_index(b"a/") == 4
+    assert prefix_index(store, b"a/") == 4
     fill(store, KvDelete(b"a/x"), KvSet(b"b", b"3"))
-    assert store.prefix_index(b"a/") == 6, "nothing is left there, but something was"
-    assert store.prefix_index(b"a") == 6
+    assert prefix_index(store, b"a/") == 6, "nothing is left there, but something was"
+    assert prefix_index(store, b"a") == 6
 
 
 def test_a_deleted_tree_moves_the_index_of_its_prefix_and_of_shorter_ones(store: Store) -> None:
     names(store, b"a/b/x", b"a/b/y", b"a/z", b"c")
     fill(store, KvDeleteTree(b"a/b/"), KvSet(b"c", b"2"))
-    assert store.prefix_index(b"a/b/") == 5
-    assert store.prefix_index(b"a/") == 5
-    assert store.prefix_index(b"a/b/x") == 6, "no tombstone starts with it: the table's"
+    assert prefix_index(store, b"a/b/") == 5
+    assert prefix_index(store, b"a/") == 5
+    assert prefix_index(store, b"a/b/x") == 6, "no tombstone starts with it: the table's"
 
 
 def test_an_index_under_a_deleted_tree_does_not_fall_back(store: Store) -> None:
     """RC-64, beyond Consul: ``view.prefix_index`` tells the story."""
     names(store, b"a/b/old", b"c")
     fill(store, KvDelete(b"a/b/old"), KvSet(b"a/b/new", b"1"))
-    assert store.prefix_index(b"a/b/") == 4
+    assert prefix_index(store, b"a/b/") == 4
     fill(store, KvDeleteTree(b"a/"), KvSet(b"c", b"2"))
-    assert store.prefix_index(b"a/b/") == 5
+    assert prefix_index(store, b"a/b/") == 5
 
 
 def test_after_reaping_a_prefix_index_may_go_back(store: Store) -> None:
     names(store, b"a/x", b"a/y")
     fill(store, KvDelete(b"a/y"), ReapTombstones(3))
-    assert store.prefix_index(b"a/") == 1
+    assert prefix_index(store, b"a/") == 1
     assert store.kv_index() == 3
 
 
 def test_recursive_delete_of_everything_is_seen_by_every_prefix(store: Store) -> None:
     names(store, b"a/x", b"b")
     fill(store, KvDeleteTree(b""))
-    assert store.prefix_index(b"a/") == 3
+    assert prefix_index(store, b"a/") == 3
 
 
 def test_reap_bound_keeps_one_reap_small(store: Store) -> None:

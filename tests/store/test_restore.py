@@ -22,7 +22,7 @@ from kvnode.store.snapshot import Row, encode_rows, load
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_held, list_keys
+from tests.store.reads import list_held, list_keys, prefix_index
 from tests.store.restores import (
     HOLDER,
     OTHER,
@@ -108,16 +108,16 @@ def test_the_index_of_a_read_never_falls_below_the_restores(
     assert a is not None
     assert used.key_index(a) == index
     for prefix in (b"", b"a", b"c/", b"old/", b"nowhere"):
-        assert used.prefix_index(prefix) == index
+        assert prefix_index(used, prefix) == index
         view = used.view()
         assert list(view.walk(prefix, lambda _raw, _record: None))[-1] == index
         view.close()
     apply(used, [KvSet(b"c/e", b"new")], new_engine)
-    assert used.prefix_index(b"c/") == index + 1
-    assert used.prefix_index(b"a") == index
+    assert prefix_index(used, b"c/") == index + 1
+    assert prefix_index(used, b"a") == index
     view = used.view()
     for prefix in (b"", b"a", b"c/", b"nowhere"):
-        assert list(view.walk(prefix, lambda _raw, _record: None))[-1] == used.prefix_index(prefix)
+        assert list(view.walk(prefix, lambda _raw, _record: None))[-1] == prefix_index(used, prefix)
     view.close()
 
 

@@ -35,7 +35,7 @@ from kvnode.store.store import Store
 from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.memory import MemoryEngineFactory
-from tests.store.reads import list_held, list_pairs, list_tombstones
+from tests.store.reads import list_held, list_pairs, list_tombstones, prefix_index
 
 
 class Model:
@@ -425,7 +425,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert (store.applied_index, store.kv_index()) == (self.next - 1, model.kv_index)
         for key in KEYS:
             assert store.get(key) == model.pairs.get(key)
-            assert store.prefix_index(key) == model.prefix_index(key)
+            assert prefix_index(store, key) == model.prefix_index(key)
             assert store.lock_delay(key) == model.delays.get(key)
         assert store.sessions() == [model.sessions[who] for who in sorted(model.sessions)]
         assert (store.session_index(), store.meta.sessions) == (

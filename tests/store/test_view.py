@@ -13,7 +13,7 @@ from kvnode.store.records import decode_key
 from kvnode.store.store import Store
 from kvnode.store.view import View
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_pairs
+from tests.store.reads import list_pairs, prefix_index
 
 names = st.text(alphabet="ab/", max_size=4).map(str.encode)
 commands = st.one_of(
@@ -39,7 +39,7 @@ def test_a_view_reads_what_the_store_reads(log: list[Command], prefix: bytes) ->
     view = store.view()
     found, index = read(view, prefix)
     assert found == list_pairs(store, prefix)
-    assert index == store.prefix_index(prefix)
+    assert index == prefix_index(store, prefix)
     assert view.meta == store.meta
     view.close()
 

@@ -20,7 +20,6 @@ from kvnode.http.bodies import Stream, Upload
 from kvnode.http.clients import ClientLimits
 from kvnode.http.connections.heads import LINES_MAX, LONG_HEAD, LONG_URL, SLOW, bearer_of
 from kvnode.http.connections.streams import Streams
-from kvnode.http.connections.turns import Share
 from kvnode.http.connections.uploads import Uploads, go_on, receiving
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import LARGE_ANSWER_BYTES, LINGER_S, Gate
@@ -29,6 +28,7 @@ from kvnode.http.operations import Request
 from kvnode.http.recorder import Recorder
 from kvnode.http.router import Match, Router
 from kvnode.http.runner import Runner
+from kvnode.http.turns import Share
 
 SERVER = "kvnode"
 """The ``Server`` header of both shells."""

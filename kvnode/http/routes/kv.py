@@ -18,7 +18,7 @@ from kvnode.http import errors, session_ids
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import entry_json, revisions_json, timed_entry_json
 from kvnode.http.golang import encode_query
-from kvnode.http.key_lists import Wanted
+from kvnode.http.key_lists import IndexOf, Wanted
 from kvnode.http.lists import Listed
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Refusal, Response
 from kvnode.http.needs import by_data
@@ -291,7 +291,7 @@ def _watch(key: bytes, options: Options, *, is_list: bool) -> Watch:
 
 def _has_news(
     key: bytes, index: int, is_list: bool, store: Store, changed_since: ChangedSince
-) -> bool:
+) -> bool | Listing:
     if index >= store.kv_index():
         return False
     if not is_list:
@@ -300,9 +300,7 @@ def _has_news(
     if not key:
         return True
     changed = changed_since(index, key)
-    if changed is not None:
-        return changed
-    return (store.prefix_index(key) or store.kv_index()) > index
+    return Listing(IndexOf(key), store=store) if changed is None else changed
 
 
 def _one(

@@ -7,19 +7,21 @@ are to be told, and nothing is proposed.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from kvnode.acl.seen import judge_transaction
 from kvnode.go_json import Members, kind_of, load
 from kvnode.go_text import quote
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import entry_json
+from kvnode.http.items import ARRAY, Body, Layout
 from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, dump_json
 from kvnode.http.needs import by_data
-from kvnode.http.operations import Read, Request, Write
+from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
 from kvnode.http.query import Options
 from kvnode.http.registry import registration_bodies as bodies
@@ -29,15 +31,19 @@ from kvnode.http.router import Route
 from kvnode.http.session_ids import canonical
 from kvnode.replica.facade import ReadView
 from kvnode.store.fields import checker
+from kvnode.store.records import KVPair
 from kvnode.store.registry_records import AnyRecord, Check, Node, Service
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
-from kvnode.store.store import Store
+from kvnode.store.steps import Steps
+from kvnode.store.store import Moment, Store
 from kvnode.store.txn import WRITING_VERBS, Txn, TxnOp, Verb
+from kvnode.store.view import View
 
 _VERBS: Final = {
     verb.name.lower().replace("_", "-"): verb for verb in Verb if verb is not Verb.UNKNOWN
 }
 _READING: Final = frozenset({Verb.GET, Verb.GET_OR_EMPTY, Verb.GET_TREE})
+_TREES: Final = frozenset({Verb.GET_TREE, Verb.DELETE_TREE})
 _RECORDS: Final = ("Node", "Service", "Check")
 _RECORD_VERBS: Final = frozenset({Verb.SET, Verb.CAS, Verb.GET, Verb.DELETE, Verb.DELETE_CAS})
 _is_possible: Final = checker(TxnOp)
@@ -45,6 +51,8 @@ _READ_HEAD: Final = (
     VARY + JSON_TYPE + b"X-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
     b"X-Consul-Effective-Consistency: %b\r\n"
 )
+_READ_TAIL: Final = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""'
+_RESULTS: Final = b'{"Results":['
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 
 
@@ -198,27 +206,28 @@ class _Gathered:
         reads = any(op.verb in _READING or op.record is not None for op in ops)
         command = Txn(ops, self._settings.txn_read_bytes_max if reads else 0)
         refused = tuple(self._refused)
-        told = partial(_answer, command, self._doomed, refused, self._settings.datacenter)
+        telling = _Telling(command, self._doomed, refused, self._settings.datacenter)
 
         if self._writes and not refused and not self._doomed:
 
             def written(result: Result) -> Response:
                 assert isinstance(result.value, TxnOutcome), "what a transaction gives"
-                return told(result.value, _WRITE_HEAD % result.index, b"")
+                return _answer(_WRITE_HEAD % result.index, telling.body(result.value, b""))
 
             return Write(command, written)
 
-        def evaluate(store: Store, view: ReadView, options: Options) -> Response:
-            outcome = TxnOutcome((), ()) if refused else store.evaluate(command)
-            if self._writes:
-                return told(outcome, VARY + JSON_TYPE, b"")
-            known = b"true" if view.known_leader else b"false"
-            head = _READ_HEAD % (known, view.last_contact_ms, options.effective)
-            tail = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""' % (
-                view.last_contact_ms * 1_000_000,
-                known,
-            )
-            return told(outcome, head, tail)
+        def evaluate(store: Store, view: ReadView, options: Options) -> Response | Listing:
+            head, tail = VARY + JSON_TYPE, b""
+            if not self._writes:
+                known = b"true" if view.known_leader else b"false"
+                head = _READ_HEAD % (known, view.last_contact_ms, options.effective)
+                tail = _READ_TAIL % (view.last_contact_ms * 1_000_000, known)
+            if refused:
+                return _answer(head, telling.body(TxnOutcome((), ()), tail))
+            judge_transaction(store, command)
+            if any(op.verb in _TREES for op in ops):
+                return Listing(_Evaluation(telling, tail), lambda made: _answer(head, made.body))
+            return _answer(head, telling.body(store.evaluate(command), tail))
 
         return Read(options.fresh() if self._writes else options.judged(), evaluate)
 
@@ -226,38 +235,78 @@ class _Gathered:
 # -- answering ------------------------------------------------------------------------------------
 
 
-def _answer(
-    command: Txn,
-    doomed: Mapping[int, str],
-    refused: tuple[tuple[int, str], ...],
-    datacenter: str,
-    outcome: TxnOutcome,
-    head: bytes,
-    tail: bytes,
-) -> Response:
-    """Answer with results, 200, or with everything that failed, 409.
+def _answer(head: bytes, body: bytes) -> Response:
+    """Answer with results, 200, or with everything that failed, 409."""
+    return Response(200 if body.startswith(_RESULTS) else 409, head, body)
 
-    If there are ``refused`` operations, which cannot be, only they are told. ``tail``: further members.
-    """
-    told = refused or [(p.op, doomed.get(p.op) or _what(command, p)) for p in outcome.errors]
-    if told:
-        failed = dump_json([{"OpIndex": position, "What": what} for position, what in told])
-        status, body = 409, b'{"Results":null,"Errors":%b%b}' % (failed, tail)
-    else:
-        results = b",".join(_results(outcome, datacenter))
-        status, body = 200, b'{"Results":[%b],"Errors":null%b}' % (results, tail)
-    return Response(status, head, body)
+
+class _Telling(NamedTuple):
+    """How the outcome of one transaction is told."""
+
+    command: Txn
+    doomed: Mapping[int, str]
+    refused: tuple[tuple[int, str], ...]
+    """Operations that cannot be: if there are any, only they are told."""
+    datacenter: str
+
+    def layout(self, outcome: TxnOutcome, tail: bytes) -> Layout:
+        """Return what stands around the results; a failure has none. ``tail``: further members."""
+        told = self.refused or [
+            (each.op, self.doomed.get(each.op) or _what(self.command, each))
+            for each in outcome.errors
+        ]
+        if told:
+            failed = dump_json([{"OpIndex": position, "What": what} for position, what in told])
+            return Layout(empty=b'{"Results":null,"Errors":%b%b}' % (failed, tail))
+        closing = b'],"Errors":null%b}' % tail
+        return Layout(_RESULTS, b",", closing, _RESULTS + closing)
+
+    def body(self, outcome: TxnOutcome, tail: bytes) -> bytes:
+        """Tell it in one go."""
+        layout = self.layout(outcome, tail)
+        results = b",".join(_results(outcome, self.datacenter))
+        return layout.opening + results + layout.closing if results else layout.empty
+
+
+class _Evaluation:
+    """A transaction on whole trees that is not proposed: run and told a little at a time, as a list is."""
+
+    def __init__(self, telling: _Telling, tail: bytes) -> None:
+        self._telling = telling
+        self._tail = tail
+
+    def __hash__(self) -> int:
+        return id(self)
+
+    def moment(self, store: Store) -> Moment:
+        """See ``lists.Question``."""
+        return store.moment
+
+    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
+        """See ``lists.Question``; a transaction has a bound of its own."""
+        body = Body(sys.maxsize, ARRAY, "")
+        return body, (0 for _ in self._steps(view, body))
+
+    def _steps(self, view: View, body: Body) -> Steps[None]:
+        outcome = yield from view.evaluating(self._telling.command)
+        body.layout = self._telling.layout(outcome, self._tail)
+        for result in _results(outcome, self._telling.datacenter):
+            body.add(result)
+            yield
 
 
 def _results(outcome: TxnOutcome, datacenter: str) -> Iterator[bytes]:
     """Yield what the operations returned, in their order."""
-    pairs = [b'{"KV":%b}' % entry_json(pair) for pair in outcome.pairs]
     at = 0
     for position, record in outcome.records:
-        yield from pairs[at:position]
+        yield from map(_pair_json, outcome.pairs[at:position])
         at = position
         yield dump_json(_record_json(record, datacenter))
-    yield from pairs[at:]
+    yield from map(_pair_json, outcome.pairs[at:])
+
+
+def _pair_json(pair: KVPair) -> bytes:
+    return b'{"KV":%b}' % entry_json(pair)
 
 
 def _record_json(record: AnyRecord, datacenter: str) -> Json:

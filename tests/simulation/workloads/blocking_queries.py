@@ -144,8 +144,8 @@ class BlockingQueries(Workload):
         rng = derive(self.bench.seed, f"jitter/{node.name}/{node.life}")
         one_at_a_turn = derive(self.bench.seed, f"turns/{node.name}/{node.life}").random() < 0.5
         turn_s = 0.0 if one_at_a_turn else 1e9  # real time must not decide anything here
-        blocking = Blocking(node.replica, gate, node.clock, rng, turn_s)
         lists = Lists(SETTINGS, node.clock)
+        blocking = Blocking(node.replica, gate, lists, node.clock, rng, turn_s)
         self._runners[node.name, node.life] = Runner(node.replica, lists, blocking, SETTINGS)
         self._gates[node.name, node.life] = gate
 

@@ -24,7 +24,7 @@ from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode
 from tests.simulation.workloads.base import Workload
-from tests.store.reads import list_pairs
+from tests.store.reads import list_pairs, prefix_index
 from tests.store.restores import key_row, pieces, session_row
 
 PREFIX = b"g/"
@@ -120,7 +120,7 @@ class Restores(Workload):
         if newest < self._newest.get(life, 0):
             raise Violation(f"{node.name}: the index of the keys fell to {newest}")
         self._newest[life] = newest
-        if store.prefix_index(PREFIX) < store.restored_index:
+        if prefix_index(store, PREFIX) < store.restored_index:
             raise Violation(f"{node.name}: the index of a read is below that of the last restore")
 
     def committed(self, index: int, command: Command, value: Value) -> None:
