@@ -10,20 +10,27 @@ Time is the leader's: what is here never asks what time it is (RC-61).
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.store.batch import Batch
 from kvnode.store.changes import CheckChange, RegistryChange
 from kvnode.store.commands import applies
+from kvnode.store.engine import Row
 from kvnode.store.fields import FullName, Name, at_most
 from kvnode.store.locks import SessionDestroy, destroy_session
 from kvnode.store.records import (
     BOUND,
     BY_NAME,
     BY_SERVICE,
+    CHECKS,
     INDEXES,
+    NODES,
+    SERVICES,
     decode_tombstone,
     encode_tombstone,
+    find,
+    key_range,
 )
 from kvnode.store.registry_reads import Registry
 from kvnode.store.registry_records import (
@@ -38,6 +45,9 @@ from kvnode.store.registry_records import (
     Record,
     Service,
     check_key,
+    decode_check,
+    decode_node,
+    decode_service,
     encode_record,
     fold,
     forget_decoded,
@@ -111,12 +121,12 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
     elif found is None:
         raise RegistrationRefused(_NO_NODE)
     if command.service is not None:
-        _set_service(batch, index, command.service)
+        yield from _set_service(batch, index, command.service)
     for check in command.checks:
         yield from set_check(batch, index, check, keep_status=command.keep_status)
     if command.service is not None and command.replace_checks:
         kept = {fold(check.check_id) for check in command.checks}
-        for check in Registry(batch).checks_of(command.node, command.service.service_id):
+        for check in (yield from _checks_of(batch, command.node, command.service.service_id)):
             if check.is_local and fold(check.check_id) not in kept:
                 yield from remove_check(batch, index, check)
 
@@ -187,6 +197,32 @@ def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result
     return Result(True, index)
 
 
+# -- reading ----------------------------------------------------------------------------------------
+
+
+def _rows(batch: Batch, table: bytes, prefix: bytes) -> Steps[list[Row]]:
+    """Return the rows under a prefix in order, a row per step."""
+    found: list[Row] = []
+    with closing(batch.scan(*key_range(table, prefix))) as rows:
+        for row in rows:
+            found.append(row)
+            yield
+    found.sort()  # a batch begins with what it wrote
+    return found
+
+
+def _checks_of(batch: Batch, node: str, service_id: str) -> Steps[list[Check]]:
+    """Return the checks of a service by id."""
+    prefix = fold(node, service_id) + b"\0"
+    found: list[Check] = []
+    for row, _ in (yield from _rows(batch, BY_SERVICE, prefix)):
+        raw = CHECKS + fold(node) + b"\0" + row[len(BY_SERVICE) + len(prefix) :]
+        if (check := find(batch.get, raw, decode_check)) is not None:
+            found.append(check)
+        yield
+    return found
+
+
 # -- indexes ----------------------------------------------------------------------------------------
 
 
@@ -205,20 +241,23 @@ def touch(batch: Batch, index: int, name: str) -> None:
 
 
 def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
-    for service in Registry(batch).services(node):
-        touch(batch, index, service_index_name(service.name))
+    for row in (yield from _rows(batch, SERVICES, fold(node) + b"\0")):
+        touch(batch, index, service_index_name(decode_service(*row).name))
         yield
 
 
-def _gone(batch: Batch, index: int, name: str) -> None:
+def _gone(batch: Batch, index: int, name: str) -> Steps[None]:
     """An instance of a service is gone; perhaps it was the last one."""
     prefix = fold(name) + b"\0"
     start = BY_NAME + prefix
     known = batch.instances.get(start)
-    if known is None or batch.get(known) is None:
+    if known is None:
+        with closing(batch.scan(*key_range(BY_NAME, prefix))) as rows:
+            known = next((raw for raw, _ in rows), None)
+    elif batch.get(known) is None:
         # The last one: a node's services go in order, and so this is asked once and not for each.
-        left = Registry(batch).rest(BY_NAME, prefix)
-        known = start + left[-1] if left else None
+        left = yield from _rows(batch, BY_NAME, prefix)
+        known = left[-1][0] if left else None
     if known is not None:
         batch.instances[start] = known
         touch(batch, index, service_index_name(name))
@@ -251,7 +290,9 @@ def _set_node(
     if found is not None and _stands(node, found):
         return
     if node.node_id and (found is None or found.node_id != node.node_id):
-        for other in Registry(batch).nodes():
+        for row in (yield from _rows(batch, NODES, b"")):
+            yield
+            other = decode_node(*row)
             if fold(other.name) == fold(node.name):
                 if other.node_id and not forced and _is_healthy(batch, other.name):
                     reason = _reserved(node, other)
@@ -286,7 +327,7 @@ def _stands(wanted: Node | Service | Check, found: Node | Service | Check) -> bo
     )
 
 
-def _set_service(batch: Batch, index: int, service: Service) -> None:
+def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     raw = service_key(service.node, service.service_id)
     found = Registry(batch).service(service.node, service.service_id)
     if found is not None and _stands(service, found):
@@ -299,7 +340,7 @@ def _set_service(batch: Batch, index: int, service: Service) -> None:
     touch(batch, index, service_index_name(service.name))
     if found is not None and fold(found.name) != fold(service.name):
         batch.overlay[BY_NAME + fold(found.name) + end] = None
-        _gone(batch, index, found.name)
+        yield from _gone(batch, index, found.name)
 
 
 def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = False) -> Steps[None]:
@@ -370,23 +411,28 @@ def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
 
 def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     """Remove a service that is there, and its checks."""
-    for check in Registry(batch).checks_of(service.node, service.service_id):
+    for check in (yield from _checks_of(batch, service.node, service.service_id)):
         yield from remove_check(batch, index, check)
     raw = service_key(service.node, service.service_id)
     _drop(batch, raw)
     batch.overlay[BY_NAME + fold(service.name) + b"\0" + raw[1:]] = None
     touch(batch, index, SERVICE_INDEX)
     touch(batch, index, CHECK_INDEX)
-    _gone(batch, index, service.name)
+    yield from _gone(batch, index, service.name)
     yield
 
 
 def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) -> Steps[None]:
     """Remove a node that is there, and everything on it."""
-    for service in Registry(batch).services(node.name):
-        yield from remove_service(batch, index, service)
-    for check in Registry(batch).checks(node.name):
-        yield from remove_check(batch, index, check)
+    prefix = fold(node.name) + b"\0"
+    # Before any is gone: a scan passes over all that the batch has removed in one step.
+    checks = yield from _rows(batch, CHECKS, prefix)
+    for row in (yield from _rows(batch, SERVICES, prefix)):
+        yield from remove_service(batch, index, decode_service(*row))
+    for raw, record in checks:
+        if batch.get(raw) is not None:
+            yield from remove_check(batch, index, decode_check(raw, record))
+        yield
     _drop(batch, node_key(node.name))
     touch(batch, index, NODE_INDEX)
     if not keeps_unbound:
@@ -395,5 +441,8 @@ def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) ->
 
 def _end_sessions(batch: Batch, index: int, node: str, check_id: str) -> Steps[None]:
     """End the sessions that are bound to a check; an empty id: to the node."""
-    for session_id in Registry(batch).rest(BOUND, fold(node, check_id) + b"\0"):
-        yield from destroy_session(batch, index, SessionDestroy(session_id.decode("ascii")))
+    prefix = fold(node, check_id) + b"\0"
+    for raw, _ in (yield from _rows(batch, BOUND, prefix)):
+        session_id = raw[len(BOUND) + len(prefix) :].decode("ascii")
+        yield from destroy_session(batch, index, SessionDestroy(session_id))
+        yield

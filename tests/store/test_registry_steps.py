@@ -1,0 +1,84 @@
+"""No step of a registration reads or changes more than some rows, however many there are."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from kvnode.store.batch import Batch
+from kvnode.store.commands import HANDLERS, Command
+from kvnode.store.engine import Rows
+from kvnode.store.locks import SessionCreate
+from kvnode.store.records import RELEASE
+from kvnode.store.registry import Deregister, Register
+from kvnode.store.registry_records import Check, Node, Service
+from kvnode.store.results import Result
+from kvnode.store.store import Store
+from tests.store.memory import MemoryEngine
+
+ROWS = 100
+ROWS_MAX = 20
+
+
+class Counted:
+    """Counts the rows that are read, but for those which the batch has removed."""
+
+    def __init__(self, store: Store) -> None:
+        self.rows = 0
+        self.batch = Batch(self, store.meta)
+        self._engine = store.engine
+
+    def get(self, raw: bytes) -> bytes | None:
+        self.rows += 1
+        return self._engine.get(raw)
+
+    def scan(self, start: bytes, stop: bytes) -> Rows:
+        for row in self._engine.scan(start, stop):
+            self.rows += row[0] not in self.batch.overlay
+            yield row
+
+
+def commands() -> Iterator[Command]:
+    yield Register("n", Node("", "n", "10.0.0.1"), checks=(Check("n", "c", "c", "passing"),))
+    for number in range(ROWS):
+        name = f"n{number}"
+        yield Register(name, Node("", name, "10.0.0.1"))
+        check = Check("n", f"c{number}", "c", "passing", service_id="s0")
+        yield Register("n", service=Service("n", f"s{number}", "web"), checks=(check,))
+        id_ = f"{number:08x}-1111-4111-8111-111111111111"
+        yield SessionCreate(id_, "", "n", 0, RELEASE, "", 0, ("c",), (), checked=True)
+
+
+def rows_by_step(command: Any) -> list[int]:
+    store = Store(MemoryEngine())
+    store.apply_batch(list(enumerate(commands(), 1)))
+    counted = Counted(store)
+    steps = HANDLERS[type(command)](counted.batch, store.applied_index + 1, command)
+    assert not isinstance(steps, Result)
+    found = []
+    for _ in steps:
+        found.append(counted.rows)
+        counted.rows = 0
+    return [*found, counted.rows]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Deregister("n"),
+        Deregister("n", service_id="s0"),
+        Deregister("n", check_id="c"),
+        Register("n", Node("", "n", "10.0.0.2")),
+        Register("n", service=Service("n", "s0", "web"), replace_checks=True),
+        Register("new", Node("7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77", "new", "10.0.0.2")),
+    ],
+)
+def test_a_step_reads_a_few_rows(command: Command) -> None:
+    found = rows_by_step(command)
+    assert max(found) <= ROWS_MAX < ROWS <= sum(found)
+
+
+def test_one_instance_goes_without_a_look_at_all_others() -> None:
+    assert sum(rows_by_step(Deregister("n", service_id="s7"))) <= ROWS_MAX
