@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from kvnode.store.engine import Row, Source
@@ -95,6 +96,11 @@ class Registry:
         """Yield them."""
         return self._decoded(NODES, b"", decode_node)
 
+    def nodes_after(self, after: Node | None, limit: int) -> list[Node]:
+        """Return a page of them; ``after`` is the last one of the page before."""
+        last = b"" if after is None else node_key(after.name)
+        return [decode_node(*row) for row in self._page(NODES, b"", last, limit)]
+
     def services(self, node: str | None = None) -> Iterator[Service]:
         """Yield the services of a node, or all, by node and id."""
         return filter(None, self.each_service(node))
@@ -116,6 +122,16 @@ class Registry:
     def each_check(self, node: str | None = None) -> Iterator[Check | None]:
         """Yield them."""
         return self._decoded(CHECKS, _under(node), decode_check)
+
+    def checks_after(self, after: Check | None, limit: int, node: str | None = None) -> list[Check]:
+        """Return a page of them; ``after`` is the last one of the page before."""
+        last = b"" if after is None else check_key(after.node, after.check_id)
+        return [decode_check(*row) for row in self._page(CHECKS, _under(node), last, limit)]
+
+    def _page(self, table: bytes, prefix: bytes, last: bytes, limit: int) -> list[Row]:
+        start, stop = key_range(table, prefix)
+        with closing(self._source.scan(last + b"\0" if last else start, stop)) as rows:
+            return list(islice(rows, limit))
 
     def _decoded(
         self, table: bytes, prefix: bytes, decode: Callable[[bytes, bytes], T]

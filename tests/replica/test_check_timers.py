@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.ports import Done
-from kvnode.replica.clocks.check_timers import CheckTimers
+from kvnode.replica.clocks.check_timers import WALK_AT_ONCE, CheckTimers
 from kvnode.store.changes import CheckChange
 from kvnode.store.commands import Command
 from kvnode.store.kv import KvSet
@@ -53,3 +53,29 @@ def test_a_report_counts_although_the_store_has_not_told_of_it_yet() -> None:
     now += 0.2
     clock.tick()
     assert [type(command) for command in proposed] == [UpdateCheck]
+
+
+def test_a_new_leader_reads_a_page_of_checks_in_each_tick() -> None:
+    """A report counts also for a check that it has not come to yet."""
+    now = 100.0
+    expired: list[str] = []
+
+    def propose(command: Command, _done: Done[Result]) -> None:
+        assert isinstance(command, UpdateCheck)
+        expired.append(command.check_id)
+
+    names = [f"c{number:04d}" for number in range(2 * WALK_AT_ONCE + 2)]
+    checks = tuple([CHECK._replace(check_id=name) for name in names])
+    store = Store(MemoryEngine())
+    store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=checks))])
+    clock = LeadingClock(lambda: now)
+    timers = CheckTimers(store, clock, propose, lambda: 1)
+    clock.lead(timers)
+    timers.appended(UpdateCheck("n", names[-1], "ttl", "passing", ""), 2)
+    for known in (WALK_AT_ONCE, 2 * WALK_AT_ONCE, len(names)):
+        assert len(timers._ttl) == known
+        clock.tick()
+    for _ in range(5):
+        now += 1
+        clock.tick()
+    assert expired == names[:-1]

@@ -13,7 +13,7 @@ from kvnode.store.locks import KvLock, SessionCreate
 from kvnode.store.records import RELEASE
 from kvnode.store.registry import Deregister, Register, UpdateCheck
 from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import Check, CheckDefinition, Service
+from kvnode.store.registry_records import Check, CheckDefinition, Node, Service
 from kvnode.store.results import Refused
 from tests.replica.harness import Cluster, Machine
 from tests.store.checks import check as audit
@@ -309,3 +309,17 @@ def test_deadlines_come_in_order_and_can_be_moved() -> None:
     assert deadlines.take_due(2995.0, 2) == [b"2", b"3"]
     assert deadlines.take_due(1e9, 100) == [b"4", b"5", b"6", b"7", b"8", b"9"]
     assert deadlines.take_due(1e9, 100) == []
+
+
+def test_the_catalog_is_searched_a_page_in_each_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.replica.clocks.registrar.SWEPT", 2)
+    cluster, leader = led()
+    for name in ("a", "b", "c", "d", "e", "f", "z"):
+        check = Check(name, "serfHealth", "c", "passing", is_local=name in "az")
+        ask(cluster, leader, Register(name, Node("", name, "10.0.0.1"), checks=(check,)))
+    leader.replica.registrar.members_changed()
+    cluster.until(lambda: registry(leader).node("a") is None)
+    rounds = leader.replica.registrar._rounds
+    cluster.until(lambda: registry(leader).node("z") is None)
+    assert leader.replica.registrar._rounds >= rounds + 4
+    assert len(registry(leader).nodes()) == 8

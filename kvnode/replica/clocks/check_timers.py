@@ -23,6 +23,8 @@ RETRY_S: Final = 1.0
 """Pause before an expiry or a deregistration is proposed again."""
 UNAPPLIED_S: Final = 0.1
 """Pause before a check is looked at again about which there is an entry in the log that is not applied."""
+WALK_AT_ONCE: Final = 200
+"""Checks looked at in one tick, after a change of leader."""
 ENDS_AT_ONCE: Final = 200
 """Checks that expire, and services that are deregistered, in one tick."""
 DEREGISTER_MIN_S: Final = 60.0
@@ -56,19 +58,27 @@ class CheckTimers:
         self._reported_at: dict[bytes, int] = {}
         """Index of the newest entry that this leader has appended about a check; nothing expires before
         ``changed`` has heard of it."""
+        self._walked: Check | None = None
+        """Up to which check those of the store were looked at; None: all were."""
 
     def begin(self) -> None:
         """Give every check its time in full."""
         self.stop()
-        for check in self._store.registry().checks():
+        self._walk(None)
+
+    def _walk(self, after: Check | None) -> None:
+        page = self._store.registry().checks_after(after, WALK_AT_ONCE)
+        for check in page:
             if check.is_local and (check.definition.ttl_ns or check.definition.deregister_ns):
                 self._set(check, written=False)
+        self._walked = page[-1] if len(page) == WALK_AT_ONCE else None
 
     def stop(self) -> None:
         """Forget all deadlines."""
         self._ttl.clear()
         self._critical.clear()
         self._reported_at.clear()
+        self._walked = None
 
     def changed(self, check: Check | None) -> None:
         """The store has written or removed a check; None: any may have changed."""
@@ -110,11 +120,13 @@ class CheckTimers:
 
     def _note(self, node: str, check_id: str, index: int) -> None:
         key = fold(node, check_id)
-        if key in self._ttl:
+        if key in self._ttl or self._walked is not None:  # the walk may yet come to it
             self._reported_at[key] = index
 
     def run(self) -> None:
         """Propose what is due."""
+        if self._walked is not None:
+            self._walk(self._walked)
         for key in self._ttl.take_due(self._clock.now, ENDS_AT_ONCE):
             if self._reported_at.get(key, 0) > self._told_index():
                 # Its time begins anew then, if the entry was carried out.

@@ -43,6 +43,8 @@ COMPARED: Final = 16
 SWEEP_ROUNDS: Final = 240
 """Every so many rounds (a minute), and after each change of membership, the whole catalog is searched for
 members that have left."""
+SWEPT: Final = 500
+"""So many of its nodes in each round."""
 _ALIVE: Final = "Agent alive and reachable"
 _LOST: Final = "Agent not live or unreachable"
 
@@ -76,12 +78,15 @@ class Registrar:
         self._round_at = 0.0
         """When the last round was, by the clock."""
         self._rounds = 0
+        self._is_sweeping = False
+        self._swept: CatalogNode | None = None
+        """Up to which node the catalog was searched; None: the search begins with the first."""
 
     def begin(self) -> None:
         """This node leads from now on: every member gets its time in full."""
         self.stop()
         self._round_at = self._clock.now
-        self._rounds = 0
+        self.members_changed()
         if not self._node.raft.is_transferring:
             self._introduce()
 
@@ -116,25 +121,31 @@ class Registrar:
             command = self._register(name, members, registry, self._status(name, registry))
             if not _is_registered(command, registry):
                 self._propose(name, command)
-        if self._rounds % SWEEP_ROUNDS == 0:
-            left = [
-                node.name
-                for node in registry.nodes()
-                if node.name not in named and _is_member(node.name, registry)
-            ]
-            for name in left:
-                self._propose(name, Deregister(name, keeps_unbound=True))
-            if left:
-                return  # until they are gone: something else about them may be under way, or this fail
+        if self._is_sweeping or self._rounds % SWEEP_ROUNDS == 0:
+            self._sweep(registry, named)
         self._rounds += 1
+
+    def _sweep(self, registry: Registry, named: dict[str, list[Member]]) -> None:
+        """Search the next nodes of the catalog for members that have left."""
+        page = registry.nodes_after(self._swept, SWEPT)
+        left = [
+            node.name for node in page if node.name not in named and _is_member(node.name, registry)
+        ]
+        for name in left:
+            self._propose(name, Deregister(name, keeps_unbound=True))
+        # It stays until they are gone: something else about them may be under way, or this fail.
+        if not left:
+            self._swept = page[-1] if len(page) == SWEPT else None
+        self._is_sweeping = bool(left) or self._swept is not None
 
     def _is_turn_of(self, number: int, count: int) -> bool:
         """Whether a member that is well is compared with the catalog in this round."""
         return (number - self._rounds * COMPARED) % count < COMPARED
 
     def members_changed(self) -> None:
-        """A membership was committed: look at the whole catalog in the next round."""
+        """A membership was committed: look at the whole catalog, from the next round on."""
         self._rounds = 0
+        self._swept = None
 
     def _members(self) -> dict[str, list[Member]]:
         """Members by name: while one is replaced by a newer incarnation there are two."""
