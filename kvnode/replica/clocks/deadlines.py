@@ -10,6 +10,8 @@ PLACES_AT_ONCE: Final = 1000
 """Places of the heap that are looked at in one call, stale ones included, so that a turn stays short."""
 _SPARE: Final = 1000
 """Stale places that the heap may hold before it is rebuilt."""
+_MOVED: Final = 8
+"""While it is rebuilt, so many places are moved with each change."""
 
 Key = TypeVar("Key", str, bytes)
 
@@ -21,7 +23,7 @@ class Deadlines(Generic[Key]):
     until it has a new deadline.
     """
 
-    __slots__ = ("_at", "_heap")
+    __slots__ = ("_at", "_heap", "_moved", "_old")
 
     def __init__(self) -> None:
         """Nothing is due."""
@@ -29,6 +31,10 @@ class Deadlines(Generic[Key]):
         """Infinity: the key was taken."""
         self._heap: list[tuple[float, Key]] = []
         """Deadlines as they once were: when one comes up, ``_at`` says whether it still holds."""
+        self._old: list[tuple[float, Key]] = []
+        """What is left of the former heap while a new one is built. It counts as well."""
+        self._moved: set[Key] = set()
+        """Keys that have come from there: each needs one place."""
 
     def __contains__(self, key: Key) -> bool:
         """Whether a key has a deadline, or was taken."""
@@ -65,14 +71,19 @@ class Deadlines(Generic[Key]):
         """Forget all keys."""
         self._at.clear()
         self._heap.clear()
+        self._old.clear()
+        self._moved.clear()
 
     def take_due(self, now: float, at_most: int) -> list[Key]:
         """Take the keys whose deadlines have come, the earliest first."""
         due: list[Key] = []
         for _ in range(PLACES_AT_ONCE):
-            if not self._heap or self._heap[0][0] > now or len(due) == at_most:
+            heap, old = self._heap, self._old
+            if old and (not heap or old[0] < heap[0]):
+                heap = old
+            if not heap or heap[0][0] > now or len(due) == at_most:
                 break
-            at, key = heapq.heappop(self._heap)
+            at, key = heapq.heappop(heap)
             known = self._at.get(key, math.inf)
             if known <= at:
                 self._at[key] = math.inf
@@ -82,6 +93,14 @@ class Deadlines(Generic[Key]):
         return due
 
     def _rebuild_if_stale(self) -> None:
-        if len(self._heap) > 2 * len(self._at) + _SPARE:
-            self._heap = [(at, key) for key, at in self._at.items() if at < math.inf]
-            heapq.heapify(self._heap)
+        if not self._old:
+            self._moved.clear()
+            if len(self._heap) <= 2 * len(self._at) + _SPARE:
+                return
+            self._old, self._heap = self._heap, []
+        for _ in range(min(_MOVED, len(self._old))):
+            _, key = self._old.pop()  # without its last place it is still a heap
+            at = self._at.get(key, math.inf)
+            if at < math.inf and key not in self._moved:
+                self._moved.add(key)
+                heapq.heappush(self._heap, (at, key))
