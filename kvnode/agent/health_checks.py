@@ -41,6 +41,11 @@ OUTPUT_PAUSE_S: Final = 300.0
 PROBES_MAX: Final = 64
 """Concurrent probes; further ones are delayed."""
 LOOK_S: Final = 0.25
+READ_AT_ONCE: Final = 200
+"""Checks that are read in one turn of the loop."""
+REST_S: Final = 0.025
+"""For each such turn, so long the checks are not read again: any change in the cluster asks for it, and
+thousands of them would take a good part of this node's time."""
 _KINDS: Final = frozenset({"http", "tcp"})
 
 
@@ -101,6 +106,7 @@ class CheckRunner:
         self._followed: dict[str, _Followed] = {}
         self._seen = -1
         """Index of the table of checks when they were read."""
+        self._rests_until = -inf
         self._probes: dict[str, asyncio.Task[None]] = {}
         self._task: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
@@ -127,33 +133,40 @@ class CheckRunner:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                self._learn(loop.time())
+                await self._learn(loop.time())
                 self._begin_due(loop.time())
             except KvnodeError as error:
                 # The store cannot be read now; the replica handles that.
                 _LOG.warning("checks_not_read", error=str(error))
             await asyncio.sleep(LOOK_S)
 
-    def _learn(self, now: float) -> None:
-        """Read the checks again if any has changed."""
-        registry = self._replica.store.registry()
-        index = registry.index(CHECK_INDEX)
-        if index == self._seen:
+    async def _learn(self, now: float) -> None:
+        """Read the checks again if any has changed. What changes meanwhile is found the next time."""
+        index = self._replica.store.registry().index(CHECK_INDEX)
+        if index == self._seen or now < self._rests_until:
             return
-        self._seen = index
         followed: dict[str, _Followed] = {}
-        for check in registry.checks(self._node):
-            if not check.is_local or check.type not in _KINDS:
-                continue
-            known = self._followed.get(check.check_id)
-            if known is None or known.check.definition != check.definition:
-                # At a random time within the first interval, so that they do not all run together.
-                due = now + random.uniform(0, _interval_s(check))
-                written = known.written if known is not None else -inf
-                known = _Followed(check, Tally(check), due, written)
-            known.check = check
-            followed[check.check_id] = known
-        self._followed = followed
+        last, rest_s = None, 0.0
+        while True:
+            page = self._replica.store.registry().checks_after(last, READ_AT_ONCE, self._node)
+            for check in page:
+                if check.is_local and check.type in _KINDS:
+                    followed[check.check_id] = self._follow(check, now)
+            if len(page) < READ_AT_ONCE:
+                break
+            last, rest_s = page[-1], rest_s + REST_S
+            await asyncio.sleep(0)
+        self._followed, self._seen, self._rests_until = followed, index, now + rest_s
+
+    def _follow(self, check: Check, now: float) -> _Followed:
+        known = self._followed.get(check.check_id)
+        if known is None or known.check.definition != check.definition:
+            # At a random time within the first interval, so that they do not all run together.
+            due = now + random.uniform(0, _interval_s(check))
+            written = known.written if known is not None else -inf
+            known = _Followed(check, Tally(check), due, written)
+        known.check = check
+        return known
 
     def _begin_due(self, now: float) -> None:
         due = [known for known in self._followed.values() if known.due <= now]
