@@ -17,6 +17,8 @@ from kvnode.store.registry_records import Node as RegisteredNode
 from kvnode.store.registry_records import Service
 from tests.conformance.wire import Answer, Wire
 from tests.http.conftest import Node, Start
+from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure
+from tests.store import memory
 
 LIST = "/v1/event/list"
 
@@ -236,3 +238,28 @@ async def test_who_hangs_up_waits_no_more(node: Node) -> None:
     await wire.close()
     await until(lambda: node.server.gate.parked == 0)
     assert node.replica.event_watches.count == 0
+
+
+async def test_many_services_are_looked_at_in_several_turns(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also for a watcher, who still waits for news."""
+    monkeypatch.setattr("kvnode.http.routes.events.STEPS_AT_ONCE", 20)
+    node = await start(list_turn_s=0.0)
+    replica = node.replica
+    for number in range(ROWS):
+        command = Register("kvnode-0", service=Service("kvnode-0", f"s{number}", f"web{number}"))
+        replica.store.apply_batch([(replica.next_index, command)])
+        replica.next_index += 1
+    await fire(node, "a", b"", "?service=^web99$")
+    await fire(node, "b", b"", "?service=db")
+    counted = Counted()
+    for kind in (memory.MemoryEngine, memory.MemorySnapshot):
+        counted.watch(kind, monkeypatch)
+    answer = await measure(counted, lambda: node.wire("GET", f"{LIST}?index=1&wait=10s"))
+    assert [event["Name"] for event in answer.json] == ["a"]
+    assert counted.most <= ROWS_MAX < counted.all
+    wire, waiting = await parked(node, f"index={answer.index}&wait=10s")
+    await fire(node, "c", b"", "?service=^web7$")
+    assert [event["Name"] for event in (await waiting).json] == ["a", "c"]
+    await wire.close()

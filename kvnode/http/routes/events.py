@@ -10,20 +10,33 @@ watchers look for the event that they saw last by this very number.
 
 from __future__ import annotations
 
+import sys
 import uuid
 from base64 import b64encode
-from functools import partial
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
 from typing import Any, Final
 
 from kvnode.http.context import HttpSettings
+from kvnode.http.items import ARRAY, Body
+from kvnode.http.lists import Listed
 from kvnode.http.messages import Refusal, dump_json, json_answer
 from kvnode.http.needs import by_data
-from kvnode.http.operations import EVENTS, Found, Read, Request, Watch, Write
+from kvnode.http.operations import EVENTS, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import DC, INTEGER, STALE, WAIT, Parameter
 from kvnode.http.router import Route
 from kvnode.patterns import parse_pattern
 from kvnode.store.control import Event, EventFire
-from kvnode.store.store import Store
+from kvnode.store.registry_reads import Registry
+from kvnode.store.store import Moment, Store
+from kvnode.store.view import View
+
+STEPS_AT_ONCE: Final = 1000
+"""Events, services and matches that are looked at to find out whether a watcher has news."""
+_LISTED_MAX: Final = 1000
+_NO_EVENT: Final = 1
+"""The index of an empty list."""
 
 _FILTERS: Final = (
     Parameter("node", "Regular expression (RE2): for nodes of such names."),
@@ -37,6 +50,8 @@ class EventRoutes:
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
+        self._listed: dict[tuple[str, str, str], int] = {}
+        """The index of the last list, by who saw it, the name asked for, and ``_Wanted.newest``."""
 
     def routes(self) -> tuple[Route, ...]:
         """Declare them."""
@@ -80,19 +95,76 @@ class EventRoutes:
     def recent(self, request: Request) -> Read:
         """List the newest events that are meant for this node."""
         options = request.options.judged()
-        choose = partial(_chosen, options.first("name") or "", self._settings.node_name)
+        name = options.first("name") or ""
 
-        def look(store: Store, *_: object) -> Found:
-            events = choose(store)
-            documents = [_document(event[:6], event.fired_at) for event in events]
-            return Found(_index(events), dump_json(documents))
+        def look(store: Store, *_: object) -> Listing:
+            wanted = self._wanted(name, store)
+
+            def answer(listed: Listed) -> Found:
+                if len(self._listed) >= _LISTED_MAX:
+                    self._listed.clear()
+                self._listed[store.viewer, name, wanted.newest] = listed.index
+                return Found(listed.index, listed.body)
+
+            return Listing(wanted, answer)
 
         def has_news(store: Store, _: object) -> bool:
-            return _index(choose(store)) != options.index
+            wanted = self._wanted(name, store)
+            index = wanted.index_at_once(store)
+            if index is None:
+                # The last list says it. Without one this is answered, news or not, and the next one waits.
+                index = self._listed.get((store.viewer, name, wanted.newest))
+            return index != options.index
 
         # Indexes of events do not rise, so any change is worth a look.
         watch = Watch(EVENTS, b"", True, has_news, patient=True) if options.index else None
         return Read(options, look, watch)
+
+    def _wanted(self, name: str, store: Store) -> _Wanted:
+        events = [event for event in store.events() if not name or event.name == name]
+        return _Wanted(self._settings.node_name, tuple(events))
+
+
+@dataclass(frozen=True, slots=True)
+class _Wanted:
+    """Those of some events that are meant for a node, see ``lists.Question``."""
+
+    node: str
+    events: tuple[Event, ...]
+
+    @property
+    def newest(self) -> str:
+        """The id of the last one, whoever it is meant for."""
+        return self.events[-1].event_id if self.events else ""
+
+    def moment(self, store: Store) -> Moment:
+        fired = [event.fired_at for event in store.events()[-1:]]
+        return Moment(max([store.registry().newest_index(), *fired]), store.viewer, "events")
+
+    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
+        body = Body(sys.maxsize, ARRAY, "")  # events have bounds of their own
+
+        def steps() -> Iterator[int]:
+            index = _NO_EVENT
+            for event in _meant(self.events, self.node, view.registry()):
+                if event is not None:
+                    body.add(dump_json(_document(event[:6], event.fired_at)))
+                    index = _index(event)
+                yield index
+            yield index
+
+        return body, steps()
+
+    def index_at_once(self, store: Store) -> int | None:
+        """Return the index of the list; None: it takes too long to find out."""
+        with closing(store.view()) as view:
+            steps = _meant(reversed(self.events), self.node, view.registry())
+            for number, event in enumerate(steps):
+                if event is not None:
+                    return _index(event)
+                if number == STEPS_AT_ONCE:
+                    return None
+        return _NO_EVENT
 
 
 def _judge_filters(node: str, service: str, tag: str) -> None:
@@ -120,39 +192,52 @@ def _document(parts: tuple[str, str, bytes, str, str, str], fired_at: int) -> di
     }
 
 
-def _chosen(name: str, node: str, store: Store) -> list[Event]:
-    """Keep what is meant for a node, and has the name that is asked for, if one is."""
-    events = store.events()
-    services: list[tuple[str, tuple[str, ...]]] = []
-    if any(event.service_filter for event in events):
-        services = [(one.name, one.tags) for one in store.registry().services(node)]
-    return [
-        event
-        for event in events
-        if (not name or event.name == name) and _concerns(event, node, services)
-    ]
+def _meant(events: Iterable[Event], node: str, registry: Registry) -> Iterator[Event | None]:
+    """Yield what is meant for a node, by its name and by its services, and None where others may run."""
+    services: dict[str, set[str]] | None = None
+    fits = {("", ""): True}
+    for event in events:
+        if event.node_filter and not _found(event.node_filter, node):
+            yield None
+            continue
+        filters = (event.service_filter, event.tag_filter) if event.service_filter else ("", "")
+        if filters not in fits:
+            if services is None:
+                services = yield from _services(node, registry)
+            fits[filters] = yield from _any_fits(services, *filters)
+        yield event if fits[filters] else None
 
 
-def _concerns(event: Event, node: str, services: list[tuple[str, tuple[str, ...]]]) -> bool:
-    """Whether a node is meant: by its name, and by a service on it that has a tag that fits."""
-    if event.node_filter and not _found(event.node_filter, node):
-        return False
-    if not event.service_filter:
-        return True
-    return any(
-        _found(event.service_filter, name)
-        and (not event.tag_filter or any(_found(event.tag_filter, tag) for tag in tags))
-        for name, tags in services
-    )
+def _services(node: str, registry: Registry) -> Generator[None, None, dict[str, set[str]]]:
+    """Return the names of a node's services, with their tags."""
+    found: dict[str, set[str]] = {}
+    for service in registry.each_service(node):
+        if service is not None:
+            found.setdefault(service.name, set()).update(service.tags)
+        yield
+    return found
+
+
+def _any_fits(services: dict[str, set[str]], service: str, tag: str) -> Generator[None, None, bool]:
+    """Whether there is such a service with such a tag."""
+    for name, tags in services.items():
+        yield
+        if not _found(service, name):
+            continue
+        if not tag:
+            return True
+        for one in tags:
+            yield
+            if _found(tag, one):
+                return True
+    return False
 
 
 def _found(pattern: str, value: str) -> bool:
     return bool(parse_pattern(pattern)(value))
 
 
-def _index(events: list[Event]) -> int:
-    """Return Consul's number for the last event; 1 when there is none."""
-    if not events:
-        return 1
-    digits = uuid.UUID(events[-1].event_id).hex
+def _index(event: Event) -> int:
+    """Return Consul's number for a list that ends with an event."""
+    digits = uuid.UUID(event.event_id).hex
     return (int(digits[:16], 16) ^ int(digits[16:], 16)) or 1
