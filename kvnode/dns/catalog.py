@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Generator
+from contextlib import closing
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from kvnode.errors import KvnodeError
@@ -22,7 +23,9 @@ Steps = Generator[None, None, T]
 """Work that can be interrupted; returns what was found."""
 
 _TURN_S: Final = 0.003
-"""For so long one piece of work goes on in a turn of the loop."""
+"""For so long work is begun in a turn of the loop, and for so long one piece of it goes on."""
+_BEGUN_MIN: Final = 4
+"""So many pieces take their first steps in a turn however late it is: what a simple question needs."""
 _STEPS: Final = 32
 """So many steps lie between two looks at the clock."""
 _FRESH: Final = 10
@@ -64,15 +67,15 @@ class _Work:
         self.value: Any = None
         self.end: asyncio.Future[None] | None = None
 
-    def advance(self, clock: Callable[[], float]) -> bool:
-        """Go on for one turn; True: it is done."""
+    def advance(self, clock: Callable[[], float], time_s: float) -> bool:
+        """Go on for some time; True: it is done."""
         began = now = clock()
         try:
             while True:
                 for _ in range(_STEPS):
                     next(self.steps)
                 now = clock()
-                if now - began >= _TURN_S:
+                if now - began >= time_s:
                     return False
         except StopIteration as end:
             now = clock()
@@ -109,6 +112,9 @@ class Catalog:
         """What goes on in later turns, in order."""
         self._turn: asyncio.Handle | None = None
         """The next one for it."""
+        self._begun = 0
+        self._spent_s = 0.0
+        """How many pieces of work were begun in this turn, and what they took."""
         self._store: Store | None = None
         self._moment: Moment | None = None
         self._version = -1
@@ -128,6 +134,7 @@ class Catalog:
         """Forget everything, and read nothing on."""
         self._kept.clear()
         for work in self._under_way.values():
+            work.steps.close()
             work.finish()
         self._under_way.clear()
 
@@ -152,7 +159,7 @@ class Catalog:
         work = self._under_way.get(question)
         if work is None:
             work = _Work(version, begin())
-            if work.advance(self._clock):
+            if self._begin(work):
                 self._keep(question, work, 0.0)
                 return cast("T", work.value)
             self._under_way[question] = work
@@ -162,6 +169,20 @@ class Catalog:
         if work.end is None:
             work.end = asyncio.get_running_loop().create_future()
         raise Unfinished(work.end)
+
+    def _begin(self, work: _Work) -> bool:
+        """Give new work what is left of this turn's time; True: it is done."""
+        if self._begun >= _BEGUN_MIN and self._spent_s >= _TURN_S:
+            return False
+        if not self._begun:
+            asyncio.get_running_loop().call_soon(self._end_turn)
+        self._begun += 1
+        is_done = work.advance(self._clock, _TURN_S - self._spent_s)
+        self._spent_s += work.took_s
+        return is_done
+
+    def _end_turn(self) -> None:
+        self._begun, self._spent_s = 0, 0.0
 
     def _go_on_later(self) -> None:
         if self._turn is None:
@@ -176,7 +197,7 @@ class Catalog:
         work = self._under_way.pop(question)
         is_done = True
         try:
-            is_done = work.advance(self._clock)
+            is_done = work.advance(self._clock, _TURN_S)
             if is_done:
                 self._keep(question, work, work.took_s)
         except KvnodeError:
@@ -198,9 +219,14 @@ class Catalog:
     # -- what is read ---------------------------------------------------------------------------------
 
     def _read(self, question: object, read: Callable[[Registry], Steps[T]]) -> T:
-        assert self._registry is not None, "look_at comes first"
-        registry = self._registry
-        return self.find(question, self._version, lambda: read(registry))
+        store = self._store
+        assert store is not None, "look_at comes first"
+
+        def begin() -> Steps[T]:
+            with closing(store.view()) as view:
+                return (yield from read(view.registry()))
+
+        return self.find(question, self._version, begin)
 
     def healthy(self, service: str) -> Healthy:
         """Return the instances of a service whose checks allow it; raises as ``find``."""

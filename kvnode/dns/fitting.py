@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from kvnode.dns.settings import DnsSettings
@@ -36,6 +36,8 @@ class Item(NamedTuple):
     additional: tuple[Record, ...] = ()
     node: str = ""
     """Where the instance is."""
+    alias: str = ""
+    """The name that it has instead of an address. Its records are looked for once the item is chosen."""
 
 
 class Limits(NamedTuple):
@@ -59,9 +61,18 @@ class Limits(NamedTuple):
 
 
 def choose(
-    items: Sequence[Item], question: Question, limits: Limits, *, is_tcp: bool, near: str = ""
+    items: Sequence[Item],
+    question: Question,
+    limits: Limits,
+    follow: Callable[[Item], tuple[Record, ...]],
+    *,
+    is_tcp: bool,
+    near: str = "",
 ) -> Reply:
-    """Return an answer with the items, or some of them; one of the node ``near`` comes first."""
+    """Return an answer with the items, or some of them; one of the node ``near`` comes first.
+
+    ``follow`` returns the records of an item's alias.
+    """
     total = len(items)
     if question.kind != SRV and limits.a_records:
         total = min(total, limits.a_records)
@@ -81,6 +92,7 @@ def choose(
     if near and (own := [item for item in items if item.node == near]):
         first = random.choice(own)
         chosen = [first, *[item for item in chosen if item is not first]][:most]
+    chosen = [item._replace(additional=follow(item)) if item.alias else item for item in chosen]
     begin = _HEADER_BYTES + len(question.raw)
     if len(chosen) == total and begin + _whole_length(chosen, begin) <= room:
         additional = [record for item in chosen for record in item.additional]
@@ -91,7 +103,7 @@ def choose(
 def _whole_length(items: list[Item], begin: int) -> int:
     """Return the length of everything, where the first answer stands at ``begin``."""
     answers = additional = 0
-    for answer, added, _ in items:
+    for answer, added, _, _ in items:
         answers += _POINTER_BYTES + answer.length
         if added:
             owner = _owner_length(answer.target, begin + answers)

@@ -18,7 +18,7 @@ from kvnode.dns.catalog import Unfinished
 from kvnode.dns.recursor import Recursor
 from kvnode.dns.settings import DnsSettings
 from kvnode.dns.wire import Malformed, Question, Reply
-from kvnode.dns.zone import Known, Unresolved, Zone
+from kvnode.dns.zone import NAMES_OUTSIDE_MAX, Known, Unresolved, Zone
 from kvnode.errors import KvnodeError
 from kvnode.prepared_queries import resolve
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
@@ -29,8 +29,6 @@ _QUESTIONS_MAX: Final = 4_000
 """Questions that are remembered, since the same ones come again and again."""
 _QUESTION_BYTES_MAX: Final = 1_232
 """Of those; a longer one is read each time."""
-_NAMES_OUTSIDE_MAX: Final = 32
-"""Names of other servers that one answer may lead to."""
 _YEARS_S: Final = 315_360_000
 """From ten years on, age does not matter."""
 _HEADER_BYTES: Final = 12
@@ -286,7 +284,7 @@ class DnsServer:
         self, message: bytes, question: Question, names: tuple[str, ...], *, is_tcp: bool
     ) -> bytes:
         """Ask for names outside, then answer."""
-        known = await self._recursor.addresses(names[:_NAMES_OUTSIDE_MAX])
+        known = await self._recursor.addresses(names[:NAMES_OUTSIDE_MAX])
         reply = None
         while reply is None:
             try:

@@ -28,6 +28,8 @@ _EITHER: Final = frozenset({wire.SRV, wire.ANY, wire.NS, wire.TXT})
 """Questions that are answered with addresses of both families; A and AAAA with those of one."""
 _DEEP: Final = 3
 """So many times a name may lead to another one of the cluster."""
+NAMES_OUTSIDE_MAX: Final = 32
+"""Names of other servers that one answer may lead to."""
 _SERVERS_MAX: Final = 3
 _NO_HOST: Final = re.compile(r"[^A-Za-z0-9\\-]")
 _TEXT_BYTES: Final = 255
@@ -47,16 +49,14 @@ class Unresolved(Exception):
         self.names = tuple(names)
 
 
-class _Depends(Exception):
-    """An answer depends on more than the service that was asked for."""
-
-
 class _Found(NamedTuple):
     """What a service's name leads to."""
 
     items: tuple[Item, ...]
-    aliases: tuple[tuple[Item, ...], ...] = ()
+    aliases: tuple[Item, ...] = ()
     """Instances that are at another name; one of them counts where there is no address."""
+    names: tuple[str, ...] = ()
+    """The first names that an answer may lead to: other servers are asked before it is chosen."""
     near: str = ""
     """The node whose instance comes first."""
 
@@ -119,12 +119,28 @@ class Zone:
             return (known or {}).get(name, ())
 
         found = self._find(question.text, question.kind, ask_outside, _DEEP)
+        if isinstance(found, _Found):
+            resolve = self._resolver(ask_outside, _DEEP)
+            found = self._choose(found, question, resolve, is_tcp=is_tcp)
         if missing:
             raise Unresolved(missing)
-        if isinstance(found, Reply):
-            return found
-        items = found.items or (random.choice(found.aliases) if found.aliases else ())
-        reply = choose(items, question, self._limits, is_tcp=is_tcp, near=found.near)
+        return found
+
+    def _choose(
+        self, found: _Found, question: Question, resolve: Resolve, *, is_tcp: bool
+    ) -> Reply:
+        """Answer with some instances. Only their names are followed: there may be thousands of others."""
+
+        def follow(item: Item) -> tuple[Record, ...]:
+            return tuple([record._replace(ttl=item.answer.ttl) for record in resolve(item.alias)])
+
+        for name in found.names:
+            resolve(name)
+        items = found.items
+        if not items and found.aliases:
+            alias = random.choice(found.aliases)
+            items = tuple([Item(record) for record in (alias.answer, *follow(alias))])
+        reply = choose(items, question, self._limits, follow, is_tcp=is_tcp, near=found.near)
         if not reply.answer and not reply.is_truncated:
             return reply._replace(authority=[self._soa()])
         return reply
@@ -164,13 +180,12 @@ class Zone:
             return Reply()
         if not parts or rest not in ([], [self._datacenter]):
             return self._no_such_name()
-        resolve = self._resolver(outside, deep)
         if what == "node":
-            return self._node(".".join(parts), kind, resolve)
+            return self._node(".".join(parts), kind, self._resolver(outside, deep))
         if what == "service":
-            return self._service(text, *_service_and_tag(parts), kind, resolve)
+            return self._service(text, *_service_and_tag(parts), kind)
         if what == "query":
-            return self._query(text, ".".join(parts), kind, resolve)
+            return self._query(text, ".".join(parts), kind)
         return self._no_such_name()  # there is no service mesh
 
     def _resolver(self, outside: Resolve, deep: int) -> Resolve:
@@ -206,15 +221,13 @@ class Zone:
 
     # -- services -------------------------------------------------------------------------------------
 
-    def _service(
-        self, text: str, name: str, tag: str, kind: int, resolve: Resolve
-    ) -> Reply | _Found:
+    def _service(self, text: str, name: str, tag: str, kind: int) -> Reply | _Found:
         healthy = self._catalog.healthy(name)
         if not healthy.instances or (tag and tag not in healthy.tags):
             return self._no_such_name()
-        return self._instances(text, healthy, name, tag, None, kind, resolve)
+        return self._instances(text, healthy, name, tag, None, kind)
 
-    def _query(self, text: str, name: str, kind: int, resolve: Resolve) -> Reply | _Found:
+    def _query(self, text: str, name: str, kind: int) -> Reply | _Found:
         query = self._find_query(name)
         if query is None:
             return self._no_such_name()
@@ -223,35 +236,40 @@ class Zone:
         if not found.instances:
             return self._no_such_name()
         near = self._settings.node_name if query.near == "_agent" else query.near
-        chosen = self._instances(text, found, selection.service, "", query.ttl_s, kind, resolve)
+        chosen = self._instances(text, found, selection.service, "", query.ttl_s, kind)
         return chosen._replace(near=near)
 
     def _instances(
-        self, text: str, chosen: Healthy, name: str, tag: str, ttl_s: int | None, kind: int,
-        resolve: Resolve,
-    ) -> _Found:  # fmt: skip
+        self, text: str, chosen: Healthy, name: str, tag: str, ttl_s: int | None, kind: int
+    ) -> _Found:
         """Answer with the instances that were chosen of a service; ``ttl_s`` None: as the settings say."""
 
-        def make(resolve: Resolve) -> Steps[_Found]:
+        def begin() -> Steps[_Found]:
             ttl = self._service_ttl(name) if ttl_s is None else min(ttl_s, _TTL_MAX)
             fitting = (one for one in chosen.instances if not tag or _has_tag(one, tag))
             if kind == wire.SRV:
-                return self._targets(fitting, text, ttl, resolve)
-            return self._addresses(fitting, text, kind, ttl, resolve)
+                found = yield from self._targets(fitting, text, ttl)
+            else:
+                found = yield from self._addresses(fitting, text, kind, ttl)
+            if not self._settings.dns_recursors:
+                return found
+            return found._replace(
+                names=(yield from self._first_names(found.items or found.aliases))
+            )
 
-        def refuse(other: str) -> Sequence[Record]:
-            if self._settings.dns_recursors or self.owns(other.lower()):
-                raise _Depends
-            return ()
+        return self._catalog.find((text, kind), (chosen.mark, ttl_s), begin)
 
-        def begin() -> Steps[_Found | None]:
-            try:
-                return (yield from make(refuse))
-            except _Depends:
-                return None
-
-        found = self._catalog.find((text, kind), (chosen.mark, ttl_s), begin)
-        return found if found is not None else _run(make(resolve))
+    def _first_names(self, items: Iterable[Item]) -> Steps[tuple[str, ...]]:
+        """Return the first names outside, and the first ones of the cluster, which may lead there."""
+        outside: dict[str, None] = {}
+        inside: dict[str, None] = {}
+        for item in items:
+            if item.alias:
+                names = inside if self.owns(item.alias.lower()) else outside
+                if len(names) < NAMES_OUTSIDE_MAX:
+                    names[item.alias] = None
+            yield
+        return (*outside, *inside)
 
     def _service_ttl(self, name: str) -> int:
         """Return the time to live of its own, else that of the longest pattern with a * at its end."""
@@ -259,7 +277,7 @@ class Zone:
         return next((self._ttls[pattern] for pattern in patterns if pattern in self._ttls), 0)
 
     def _addresses(
-        self, instances: Iterable[Instance], text: str, kind: int, ttl: int, resolve: Resolve
+        self, instances: Iterable[Instance], text: str, kind: int, ttl: int
     ) -> Steps[_Found]:
         """Answer with the addresses of the instances, each once."""
         items: dict[Record, Item] = {}
@@ -267,16 +285,14 @@ class Zone:
         for instance in instances:
             place, _ = _place(instance, text, kind)
             if isinstance(place, str):
-                if records := _alias(place, ttl, resolve):
-                    aliases.append(tuple([Item(record) for record in records]))
+                if records := _alias(place, ttl, lambda _: ()):
+                    aliases.append(Item(records[0], alias=_full(place)))
             elif place is not None and (record := _address_record(place, kind, ttl)):
                 items.setdefault(record, Item(record, node=instance.node.name))
             yield
         return _Found(tuple(items.values()), tuple(aliases))
 
-    def _targets(
-        self, instances: Iterable[Instance], text: str, ttl: int, resolve: Resolve
-    ) -> Steps[_Found]:
+    def _targets(self, instances: Iterable[Instance], text: str, ttl: int) -> Steps[_Found]:
         """Answer with the port of each instance, and with a name for its address."""
         items: dict[tuple[str, str, int], Item] = {}
         for instance in instances:
@@ -284,12 +300,11 @@ class Zone:
             node, service = instance.node, instance.service
             place, is_nodes = _place(instance, text, wire.SRV)
             more: list[Record] = []
+            alias = ""
             if place is None:
                 continue
             if isinstance(place, str):
-                target = _name(place)
-                if target is not None:
-                    more = [record._replace(ttl=ttl) for record in resolve(_full(place))]
+                target, alias = _name(place), _full(place)
             else:
                 label = f"{node.name}.node" if is_nodes else f"{place.packed.hex()}.addr"
                 target = _name(f"{label}.{self._datacenter}.{self.domain}")
@@ -301,7 +316,7 @@ class Zone:
                 data = struct.pack("!HHH", 1, _weight(instance) & 0xFFFF, service.port & 0xFFFF)
                 answer = Record(b"", wire.SRV, ttl, data + target, target)
                 key = (node.name, service.address, service.port)
-                items.setdefault(key, Item(answer, tuple(more), node.name))
+                items.setdefault(key, Item(answer, tuple(more), node.name, alias))
         return _Found(tuple(items.values()))
 
     # -- nodes and addresses --------------------------------------------------------------------------
@@ -360,16 +375,6 @@ class Zone:
                 found = self._of_node(node, wire.ANY, lambda _: ())
                 glue += [record._replace(owner=name) for record in found]
         return servers, glue
-
-
-def _run(steps: Steps[_Found]) -> _Found:
-    """Work without a break."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            found: _Found = end.value
-            return found
 
 
 def _has_tag(instance: Instance, tag: str) -> bool:

@@ -29,6 +29,8 @@ from kvnode.store.registry_records import Check, Node, Service
 from kvnode.store.store import Store
 from tests.dns_server import DnsServer as OtherServer
 from tests.http.fake_replica import FakeReplica
+from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure
+from tests.store import memory
 
 
 @asynccontextmanager
@@ -348,3 +350,62 @@ async def test_prepared_queries_say_how_long_their_answers_hold() -> None:
         for name in ("q.1", "q"):
             answer = await look_up(server, f"{name}.query.consul")
             assert answer.header.rcode == RCODE.NXDOMAIN
+
+
+async def answered(server: DnsServer, name: str, kind: str = "A") -> DNSRecord:
+    answer = server.answer(bytes(DNSRecord.question(name, kind).pack()), is_tcp=False)
+    assert answer is not None
+    return DNSRecord.parse(answer if isinstance(answer, bytes) else await answer)
+
+
+@pytest.mark.parametrize("kind", ["A", "SRV"])
+async def test_only_the_names_of_chosen_instances_are_followed(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica, asked = FakeReplica(), []
+    for number in range(100):
+        service = Service(f"n{number}", "web", "web", address=f"n{number}.node.consul", port=80)
+        register(replica, 10 + number, service)
+    node = Catalog.node
+
+    def count(catalog: Catalog, name: str) -> Node | None:
+        asked.append(name)
+        return node(catalog, name)
+
+    monkeypatch.setattr(Catalog, "node", count)
+    server = DnsServer(replica, DnsSettings(), lambda: replica.store)
+    answer = await answered(server, "web.service.consul", kind)
+    assert str([*answer.rr, *answer.ar][-1].rdata) == "10.1.1.1"
+    assert len(asked) <= 8
+
+
+async def test_no_turn_fetches_all_instances(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.dns.catalog._TURN_S", 0.0)
+    replica, counted = FakeReplica(), Counted()
+    for number in range(ROWS):
+        register(replica, 10 + number, Service(f"n{number}", "web", "web", port=80))
+    for kind in (memory.MemoryEngine, memory.MemorySnapshot):
+        counted.watch(kind, monkeypatch)
+    server = DnsServer(replica, DnsSettings(), lambda: replica.store)
+    assert (await measure(counted, lambda: answered(server, "web.service.consul"))).rr
+    assert counted.most <= ROWS_MAX < counted.all
+
+
+async def test_the_questions_of_a_turn_share_its_time() -> None:
+    now, begun, ends = 0.0, 0, []
+
+    def steps() -> Steps[None]:
+        nonlocal now, begun
+        begun += 1
+        for _ in range(100):
+            now += 0.001
+            yield
+
+    catalog = Catalog(only_passing=False, clock=lambda: now)
+    for question in range(20):
+        with pytest.raises(Unfinished) as unfinished:
+            catalog.find(question, 1, steps)
+        ends.append(unfinished.value.end)
+    assert begun <= 4
+    await asyncio.wait(ends)
+    assert begun == 20
