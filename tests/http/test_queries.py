@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import gc
 import json
+import random
 from types import TracebackType
 from typing import Any
 
+import pytest
+
 from kvnode.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE
 from kvnode.store.acl import read_acl_rows
-from tests.http.conftest import Node
+from tests.http.conftest import Node, Start
+from tests.http.test_turn_work import Counted, measure
 
 
 async def ask(node: Node, method: str, path: str, **members: Any) -> Any:
@@ -36,6 +40,24 @@ async def test_the_nearest_comes_first_and_the_others_by_chance(node: Node) -> N
     assert {order[0] for order in orders} == {"n3"}
     assert len(orders) > 1
     assert await found(node, "q/execute?near=_agent&limit=1") == ["kvnode-0"]
+
+
+async def test_no_turn_shuffles_all_instances(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, counted = await start(list_turn_s=0.0), Counted()
+    names = [f"n{number:03d}" for number in range(100)]
+    await register(node, *names)
+    await ask(node, "POST", "/v1/query", Name="q", Service={"Service": "web"})
+
+    class Chance(random.Random):
+        def getrandbits(self, bits: int, /) -> int:
+            counted.now += 1
+            return super().getrandbits(bits)
+
+    monkeypatch.setattr("kvnode.http.routes.queries.random", Chance(1))
+    assert sorted(await measure(counted, lambda: found(node, "q/execute"))) == names
+    assert counted.most < len(names) - 1 <= counted.all
 
 
 async def test_a_query_ends_with_its_session(node: Node) -> None:

@@ -179,15 +179,16 @@ class QueryRoutes:
         datacenter, selection = self._settings.datacenter, query.selection
 
         def each() -> Iterator[Any]:
-            found: list[Instance] = []
+            near: list[Instance] = []
+            others: list[Instance] = []
             for instance in view.registry().each_instance(selection.service, checks=True):
                 if instance is not None and selection.takes(instance):
-                    found.append(instance)
+                    (near if instance.node.name == first else others).append(instance)
                 yield None
-            random.shuffle(found)
-            found.sort(key=lambda instance: instance.node.name != first)
-            for instance in found[: limit if limit > 0 else None]:
-                yield health_json(instance, datacenter)
+            # One by one, also beyond the limit: to shuffle them all, or to free them, is a long step.
+            for number in range(len(near) + len(others)):
+                instance = _draw(near or others)
+                yield None if 0 < limit <= number else health_json(instance, datacenter)
 
         head = {
             "Service": selection.service,
@@ -196,6 +197,13 @@ class QueryRoutes:
             "Failovers": 0,
         }
         return 0, Items(each(), around=lambda nodes: head | {"Nodes": nodes})
+
+
+def _draw(instances: list[Instance]) -> Instance:
+    """Take one out, by chance."""
+    at = random.randrange(len(instances))
+    instances[at], instances[-1] = instances[-1], instances[at]
+    return instances.pop()
 
 
 def _asked(request: Request) -> tuple[str, str]:
