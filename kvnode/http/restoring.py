@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from collections.abc import Callable
+from contextlib import closing
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import structlog
 
 from kvnode.acl.directory import has_rules
 from kvnode.archive import Loaded
 from kvnode.archive.registry import Registration, find_missing
-from kvnode.errors import DiskNearlyFull, LevelTooLow, NotNow
+from kvnode.errors import DiskNearlyFull, InvariantBroken, LevelTooLow, NotNow
 from kvnode.http.acl.bodies import is_id
 from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.messages import Refusal
@@ -30,6 +32,9 @@ from kvnode.store.registry_records import Node
 from kvnode.store.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.results import Refused, Result, TxnOutcome
 from kvnode.store.snapshot import encode_rows
+from kvnode.store.view import View
+
+T = TypeVar("T")
 
 _LOG = structlog.get_logger("kvnode.http")
 
@@ -134,9 +139,7 @@ class Restore:
                 # Where a first try was thought to have failed, these are the archive's.
                 one = read_acl_row(store.engine.get, rows[0].kind, rows[0].row_id)
                 return "kept" if one is None or one.document != rows[0].document else "restored"
-            get = store.engine.get
-            missing = [row for row in rows if read_acl_row(get, row.kind, row.row_id) is None]
-            command = AclWrite(read_acl_index(get), tuple(missing))
+            command = await self._read(partial(_adding_rules, rows))
             try:
                 result = await self._propose(command, STALLED_S)
             except LevelTooLow:  # there are no rules yet in this cluster
@@ -149,7 +152,7 @@ class Restore:
         if not registrations:
             return 0
         await catch_up(self._replica)
-        wanted = find_missing(self._replica.store.registry(), registrations)
+        wanted = await self._read(lambda view: find_missing(view.registry(), registrations))
         done = 0
         # Those that are proposed together may change their order, and a service is refused without its node.
         for with_nodes in (True, False):
@@ -168,26 +171,31 @@ class Restore:
 
     async def _add_queries(self, documents: tuple[str, ...]) -> int:
         """Write the prepared queries whose id and name are free; return how many those were."""
-        queries = list(filter(None, map(_read_query, documents)))
+        queries = await asyncio.to_thread(list, filter(None, map(_read_query, documents)))
         while queries:
             await catch_up(self._replica)
-            get = self._replica.store.engine.get
-            new = [
-                query
-                for query in queries
-                if find_query(get, query.query_id) is None
-                and not (query.has_name and find_named(get, query.name))
-            ]
-            if not new:
+            command, count = await self._read(partial(_adding_queries, queries))
+            if not count:
                 break
-            rows = tuple(row for query in new for row in rows_with(query))
             try:
-                result = await self._propose(AclWrite(read_acl_index(get), rows), STALLED_S)
+                result = await self._propose(command, STALLED_S)
             except LevelTooLow:
                 break
             if not isinstance(result.value, Refused):  # else others were quicker
-                return len(new)
+                return count
         return 0
+
+    async def _read(self, read: Callable[[View], T]) -> T:
+        """Compare the archive with the data of this moment, in a thread: both may be large.
+
+        Raises:
+            NotNow: A snapshot took the place of the data meanwhile.
+        """
+        with closing(self._replica.store.view()) as view:
+            try:
+                return await asyncio.to_thread(read, view)
+            except InvariantBroken as error:
+                raise NotNow("the data was replaced while it was being read") from error
 
     async def _propose(self, command: Command, patience_s: float) -> Result:
         """Propose until it is known to be done: each of these may be repeated safely."""
@@ -202,6 +210,24 @@ class Restore:
                 if time() >= give_up:
                     raise
             await asyncio.sleep(RETRY_S)
+
+
+def _adding_rules(rows: tuple[AclPut, ...], view: View) -> AclWrite:
+    """Return what writes the rows that are missing."""
+    missing = [row for row in rows if read_acl_row(view.get, row.kind, row.row_id) is None]
+    return AclWrite(read_acl_index(view.get), tuple(missing))
+
+
+def _adding_queries(queries: list[Query], view: View) -> tuple[AclWrite, int]:
+    """Return what writes the queries whose id and name are free, and how many those are."""
+    new = [
+        query
+        for query in queries
+        if find_query(view.get, query.query_id) is None
+        and not (query.has_name and find_named(view.get, query.name))
+    ]
+    rows = tuple(row for query in new for row in rows_with(query))
+    return AclWrite(read_acl_index(view.get), rows), len(new)
 
 
 def _read_query(document: str) -> Query | None:
