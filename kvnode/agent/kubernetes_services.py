@@ -7,6 +7,7 @@ registry stays as it is.
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from functools import partial
 
 import structlog
@@ -23,6 +24,8 @@ from kvnode.store.registry_records import Node, Service
 _LOG = structlog.get_logger("kvnode.agent")
 
 INTERVAL_S = 5.0
+COMPARED_AT_ONCE = 200
+"""Services of the registry in one turn of the loop."""
 _NODE = Node("", NODE, "127.0.0.1", meta=(SOURCE,))
 
 
@@ -57,19 +60,23 @@ class KubernetesServices:
         """
         namespace = self._api.namespace()
         wanted = await self._wanted(namespace)
-        found: dict[str, Service] = {
-            service.service_id: service._replace(create_index=0, modify_index=0)
-            for service in self._replica.store.registry().services(NODE)
-            if (NAMESPACE, namespace) in service.meta
-        }
+        gone: list[str] = []
+        with closing(self._replica.store.view()) as view:
+            for number, found in enumerate(view.registry().each_service(NODE), 1):
+                if found is not None and (NAMESPACE, namespace) in found.meta:
+                    if found.service_id not in wanted:
+                        gone.append(found.service_id)
+                    elif wanted[found.service_id] == found._replace(create_index=0, modify_index=0):
+                        del wanted[found.service_id]
+                if number % COMPARED_AT_ONCE == 0:
+                    await asyncio.sleep(0)
         refusal: BadRequest | None = None
-        for service_id, service in wanted.items():
-            if found.get(service_id) != service:
-                try:
-                    await self._write(Register(NODE, _NODE, service, skip_node_update=True))
-                except BadRequest as error:  # an annotation cannot be stored
-                    refusal = error
-        for service_id in found.keys() - wanted.keys():
+        for service in wanted.values():
+            try:
+                await self._write(Register(NODE, _NODE, service, skip_node_update=True))
+            except BadRequest as error:  # an annotation cannot be stored
+                refusal = error
+        for service_id in gone:
             await self._write(Deregister(NODE, service_id=service_id))
         if refusal is not None:
             raise refusal
@@ -85,7 +92,7 @@ class KubernetesServices:
             slices = await self._api.items(
                 f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
             )
-            return instances(services, slices)
+            return await asyncio.to_thread(instances, services, slices)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise ApiServerFailed(
                 f"the API server's answer holds no Services: {error!r}: check kubernetes_api"

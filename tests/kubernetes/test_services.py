@@ -16,8 +16,10 @@ from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.registry import Register
 from tests.chaos.processes import Node, running
 from tests.http.fake_replica import FakeReplica
+from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure
 from tests.k8s.api_server import ApiServer
 from tests.ports import free_ports
+from tests.store import memory
 
 SYNC = "consul.hashicorp.com/service-"
 
@@ -181,3 +183,16 @@ async def test_a_node_copies_them_and_keeps_them_while_the_api_server_is_ill(
             api.fault = 0
             await cluster.until(lambda: is_("db"), "db is gone")
             assert await is_("web", "10.0.0.1", "10.0.0.8")
+
+
+async def test_many_copies_are_compared_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kubernetes_services, "COMPARED_AT_ONCE", 50)
+    replica, counted = FakeReplica(), Counted()
+    api: Any = Lists(*[service(f"s{number}", externalIPs=["192.0.2.1"]) for number in range(ROWS)])
+    copies = KubernetesServices(api, replica)
+    await copies._copy()
+    for kind in (memory.MemoryEngine, memory.MemorySnapshot):
+        counted.watch(kind, monkeypatch)
+    await measure(counted, copies._copy)
+    assert counted.most <= ROWS_MAX < counted.all
+    assert len(replica.commands) == ROWS
