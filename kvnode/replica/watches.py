@@ -3,8 +3,8 @@
 A watcher is one-shot: it is called once, after the batch that changed what it watches was applied,
 and then forgotten; whoever wants more watches again. It is registered in the same call-back that read
 the store, so no change can slip between the read and the watch. A change costs one dictionary look-up
-per distinct length of watched prefix, however many watchers there are; watchers that are not concerned
-are not touched.
+per distinct length of watched prefix, however many watchers there are: it is noted for what they watch,
+not for each of them. Watchers that are not concerned are not touched.
 """
 
 from __future__ import annotations
@@ -41,12 +41,15 @@ class Watches:
         self._recent: deque[tuple[int, bytes, bool]] = deque()
         self._recent_bytes = 0
         self._known_from = known_from
-        self._keys: dict[bytes, dict[Watcher, None]] = {}
-        self._prefixes: dict[bytes, dict[Watcher, None]] = {}
+        self._keys: dict[bytes, dict[Watcher, int]] = {}
+        """The watchers of each key, in the order in which they came, and how many came before each."""
+        self._prefixes: dict[bytes, dict[Watcher, int]] = {}
+        self._came = 0
         self._lengths: Counter[int] = Counter()
         """How many distinct prefixes of each length are watched."""
-        self._hit: dict[Watcher, int] = {}
-        """Who is concerned, and by the change of which index."""
+        self._hit: dict[tuple[bytes, bool], tuple[int, int]] = {}
+        """For a key, or a prefix (True): the index of its newest change, and how many watchers had come by
+        then. Later ones have seen it."""
         self.count = 0
         self.settled = known_from
         """Whoever was parked all the time has missed nothing up to this index. Within a call-back: up to
@@ -66,16 +69,16 @@ class Watches:
         table = self._prefixes if is_prefix else self._keys
         if is_prefix and key not in table:
             self._lengths[len(key)] += 1
-        table.setdefault(key, {})[watcher] = None
+        table.setdefault(key, {})[watcher] = self._came
+        self._came += 1
         self.count += 1
         return watcher
 
     def cancel(self, watcher: Watcher) -> None:
         """Forget a watcher. Idempotent, also after its call."""
-        self._hit.pop(watcher, None)
         table = self._prefixes if watcher.is_prefix else self._keys
         group = table.get(watcher.key)
-        if group is None or group.pop(watcher, watcher) is not None:
+        if group is None or group.pop(watcher, None) is None:
             return
         self.count -= 1
         if not group:
@@ -119,25 +122,23 @@ class Watches:
             self._recent_bytes -= len(forgotten)
         if not self.count:
             return
+        change = (index, self._came)
         if tree:
-            self._note_tree(index, key)
+            self._note_tree(change, key)
             return
-        group = self._keys.get(key)
-        if group is not None:
-            self._hit.update(dict.fromkeys(group, index))
+        if key in self._keys:
+            self._hit[key, False] = change
         for length in self._lengths:
-            if length <= len(key):
-                group = self._prefixes.get(key[:length])
-                if group is not None:
-                    self._hit.update(dict.fromkeys(group, index))
+            if length <= len(key) and key[:length] in self._prefixes:
+                self._hit[key[:length], True] = change
 
-    def _note_tree(self, index: int, prefix: bytes) -> None:
-        for key, group in self._keys.items():
+    def _note_tree(self, change: tuple[int, int], prefix: bytes) -> None:
+        for key in self._keys:
             if key.startswith(prefix):
-                self._hit.update(dict.fromkeys(group, index))
-        for watched, group in self._prefixes.items():
+                self._hit[key, False] = change
+        for watched in self._prefixes:
             if watched.startswith(prefix) or prefix.startswith(watched):
-                self._hit.update(dict.fromkeys(group, index))
+                self._hit[watched, True] = change
 
     def wake(self, applied: int = 0) -> None:
         """Call everybody who is concerned, in the order in which they were noted.
@@ -146,16 +147,24 @@ class Watches:
         """
         while self._hit:
             hit, self._hit = self._hit, {}
-            for watcher in hit:
-                self._forget(watcher)
-            for watcher, index in hit.items():
-                watcher.callback(index)
+            spent = [
+                self._take(key, is_prefix, came) for (key, is_prefix), (_, came) in hit.items()
+            ]
+            for group, (index, _) in zip(spent, hit.values(), strict=True):
+                for watcher in group:
+                    watcher.callback(index)
         self.settled = max(self.settled, applied)
 
-    def _forget(self, watcher: Watcher) -> None:
-        table = self._prefixes if watcher.is_prefix else self._keys
-        group = table[watcher.key]
-        del group[watcher]
-        self.count -= 1
-        if not group:
-            self._drop(watcher.key, is_prefix=watcher.is_prefix)
+    def _take(self, key: bytes, is_prefix: bool, came: int) -> dict[Watcher, int]:
+        """Forget and return those watchers of a key or a prefix that were among the first ``came``."""
+        table = self._prefixes if is_prefix else self._keys
+        group = table.get(key)
+        if group is None:
+            return {}
+        if came < self._came and max(group.values()) >= came:
+            table[key] = {watcher: at for watcher, at in group.items() if at >= came}
+            group = {watcher: at for watcher, at in group.items() if at < came}
+        else:
+            self._drop(key, is_prefix=is_prefix)
+        self.count -= len(group)
+        return group

@@ -163,3 +163,31 @@ def test_the_memory_for_changes_has_a_bound_whatever_the_length_of_names():
         watches.changed(index, name, False)
     assert watches.changed_since(0, b"x") is None
     assert watches.changed_since(1, b"x") is False
+
+
+def test_a_change_is_noted_once_however_many_watch_it():
+    """RC-69: else each key of a batch would cost as much as there are watchers."""
+    watches, heard = Watches(100, 0), []
+    for _ in range(100):
+        watches.watch(b"a/", is_prefix=True, callback=heard.append)
+    for index in range(1, 4):
+        watches.changed(index, b"a/%d" % index, False)
+    assert len(watches._hit) == 1
+    watches.wake(3)
+    assert heard == [3] * 100
+
+
+def test_who_comes_between_a_change_and_the_wake_has_seen_it():
+    """A long batch is told over several turns."""
+    watches, calls = Watches(100, 0), Calls()
+    watches.watch(b"k", is_prefix=False, callback=calls("before"))
+    gone = watches.watch(b"", is_prefix=True, callback=calls("gone"))
+    watches.changed(1, b"k", False)
+    watches.cancel(gone)
+    watches.watch(b"k", is_prefix=False, callback=calls("after"))
+    watches.watch(b"", is_prefix=True, callback=calls("instead"))
+    watches.wake(1)
+    assert (calls.names, watches.count) == (["before"], 2)
+    watches.changed(2, b"k", False)
+    watches.wake(2)
+    assert (calls.names, watches.count) == (["before", "after", "instead"], 0)

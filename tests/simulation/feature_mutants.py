@@ -162,9 +162,8 @@ def _forgets_the_rest(self: blocking.Blocking, consistency: Any, view: Any, erro
 
 def _changed_keys_only(self: watches.Watches, index: int, key: bytes, tree: bool) -> None:
     """Watchers of a prefix are not woken by a key under it (RC-65)."""
-    group = self._keys.get(key)
-    if group is not None and not tree:
-        self._hit.update(dict.fromkeys(group, index))
+    if key in self._keys and not tree:
+        self._hit[key, False] = (index, self._came)
 
 
 FEATURE_MUTANTS: tuple[Mutant, ...] = (
