@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, NamedTuple
 
 import pytest
 
 from kvnode.errors import NoLeader
 from kvnode.http import HttpSettings
+from kvnode.http.query import parse_options
 from kvnode.http.routes import feed as feed_module
 from kvnode.http.routes.feed import Point, parse_event_id
 from kvnode.store.commands import Command
@@ -20,10 +21,12 @@ from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.records import RELEASE
 from kvnode.store.snapshot import load
+from kvnode.store.store import Store
 from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.conformance.wire import read_answer
 from tests.http.conftest import Node, Start
-from tests.store.memory import MemoryEngine
+from tests.http.test_turn_work import Counted, measure
+from tests.store.memory import MemoryEngine, MemorySnapshot
 
 WHO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 
@@ -503,12 +506,13 @@ async def test_a_heartbeat_does_not_carry_a_woken_feed_past_its_change(
     """A feed that waits for its turn has something to tell, whatever else happens before."""
     node = await start(feed_heartbeat_s=0.02)
     held: list[asyncio.Future[bool]] = []
+    real, is_released = feed_module.Feeds.resume, False
 
-    def resume(_feeds: object, woken: asyncio.Future[bool], beat: bool) -> None:
-        if not beat:
+    def resume(feeds: feed_module.Feeds, woken: asyncio.Future[bool], beat: bool) -> None:
+        if not beat and node.replica.store.get(b"a/1") and not is_released:
             held.append(woken)
-        elif not woken.done():
-            woken.set_result(True)
+        else:
+            real(feeds, woken, beat)
 
     monkeypatch.setattr(feed_module.Feeds, "resume", resume)
     reader = await feed(node, "/v1/watch/a/")
@@ -518,8 +522,69 @@ async def test_a_heartbeat_does_not_carry_a_woken_feed_past_its_change(
     apply(node, KvSet(b"b", b"y"))
     assert len(held) == 1
     await asyncio.sleep(0.1)  # time for several heartbeats
+    is_released = True
     held.pop().set_result(False)
     events = await reader.take(1)
     while not events[-1].name:  # heartbeats from before
         events = await reader.take(1)
     assert events[-1].data["Key"] == "a/1"
+
+
+async def begun(
+    feeds: feed_module.Feeds, store: Store, point: Point | None, query: bytes = b""
+) -> AsyncGenerator[bytes, None]:
+    """A feed of ``a/`` without a connection: it goes on only when it is asked to."""
+    one = feed_module._Feed(feeds, lambda: store, b"a/", point)
+    await one.open(parse_options(query))
+    return one.chunks()
+
+
+async def until_ready(chunks: AsyncGenerator[bytes, None]) -> list[Event]:
+    data = b""
+    while b"event: ready" not in data:
+        data += await anext(chunks)
+    return [parse_block(block) for block in data.decode().split("\n\n")[1:-2]]
+
+
+@pytest.fixture
+def feeds(node: Node, monkeypatch: pytest.MonkeyPatch) -> feed_module.Feeds:
+    """One of them reads in a turn, ten rows."""
+    monkeypatch.setattr(feed_module, "_TURN_S", 0.0)
+    monkeypatch.setattr(feed_module, "_ROWS_MAX", 10)
+    return feed_module.Feeds(node.replica, HttpSettings(node_name="n"))
+
+
+@pytest.fixture
+def counted(monkeypatch: pytest.MonkeyPatch) -> Counted:
+    counted = Counted()
+    for kind in (MemoryEngine, MemorySnapshot):
+        counted.watch(kind, monkeypatch)
+    return counted
+
+
+async def test_feeds_that_lag_take_turns(
+    node: Node, feeds: feed_module.Feeds, counted: Counted
+) -> None:
+    """RC-69; and none has to wait until another has caught up."""
+    last = apply(node, *[KvSet(b"a/%d" % number, b"x") for number in range(200)])
+    behind = [200, *range(1, 50)]
+    ended: list[int] = []
+
+    async def follow(count: int) -> None:
+        chunks = await begun(feeds, node.replica.store, Point(last - count, -1))
+        assert len(await until_ready(chunks)) == count
+        ended.append(count)
+
+    await measure(counted, lambda: asyncio.gather(*map(follow, behind)))
+    assert counted.most <= 11
+    assert ended == sorted(behind)
+
+
+async def test_the_state_is_told_with_pauses_among_tombstones(
+    node: Node, feeds: feed_module.Feeds, counted: Counted
+) -> None:
+    keys = [b"a/%d" % number for number in range(100)]
+    apply(node, *[KvSet(key, b"x") for key in keys], *map(KvDelete, keys))
+    chunks = await begun(feeds, node.replica.store, None, b"initial")
+    assert await measure(counted, lambda: until_ready(chunks)) == []
+    assert counted.most <= 11 < counted.all

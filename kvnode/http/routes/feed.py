@@ -9,8 +9,9 @@ same window, and a position is an index of the log: a reader may go on anywhere.
 
 A feed that has told everything parks on its prefix like a blocking query (``replica.watches``): changes
 elsewhere do not touch it. Feeds of the same prefix that are woken together share what was read and
-encoded, and go on a few at a time, so that others run between (RC-69). Only what is committed and applied is
-in the window, so nothing is told that could be taken back.
+encoded. Before each read a feed stands in one queue with all others, of which a few go on in a turn of the
+loop, for a few milliseconds, so that others run between (RC-69). Only what is committed and applied is in the
+window, so nothing is told that could be taken back.
 
 What is told
 ------------
@@ -28,6 +29,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
+from time import perf_counter
 from typing import Final, NamedTuple
 
 from kvnode.errors import Compacted, InvariantBroken, NotNow, PermissionDenied
@@ -43,7 +45,7 @@ from kvnode.http.parameters import DC, FLAG, NUMBER, Parameter
 from kvnode.http.query import Options
 from kvnode.http.router import Route
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
-from kvnode.store.history import Change, Position
+from kvnode.store.history import Change, Position, check_known
 from kvnode.store.records import decode_key
 from kvnode.store.store import Store
 
@@ -69,6 +71,8 @@ _SHARED_MAX: Final = 64
 """Parts of the window that are remembered, encoded, for feeds that read the same."""
 RESUMED_AT_ONCE: Final = 32
 """Feeds that go on in one turn of the loop."""
+_TURN_S: Final = 0.002
+"""For so long in a turn feeds may begin to read; the last one may need twice as long again."""
 _CONFIRM_S: Final = 1.0
 """Heartbeats within so long share one confirmation."""
 _ID: Final = re.compile(r"([0-9]{1,20})(?:\.([0-9]{1,9}))?", re.ASCII)
@@ -114,7 +118,12 @@ class Feeds:
         self._shared: dict[tuple[Position, bytes, str], Part] = {}
         self._shared_at = -1
         self._woken: deque[tuple[asyncio.Future[bool], bool]] = deque()
-        """Parked feeds that may go on, in order."""
+        """Feeds that may go on, in order."""
+        self._put_off: deque[tuple[asyncio.Future[bool], bool]] = deque()
+        """Those for which their turn had no time left: they come first."""
+        self._is_resuming = False
+        self._turn_ends: float | None = None
+        """Of those that were resumed last; None: none of them has begun."""
         self._confirming: asyncio.Future[bool] | None = None
         self._confirmed_s = float("-inf")
 
@@ -152,18 +161,39 @@ class Feeds:
         return known
 
     def resume(self, woken: asyncio.Future[bool], beat: bool) -> None:
-        """Let a parked feed go on, once those before it have."""
+        """Let a feed go on, once those before it have."""
         self._woken.append((woken, beat))
-        if len(self._woken) == 1:
+        self._resume_soon()
+
+    async def wait_for_turn(self) -> None:
+        """Let the feeds that wait read first, and everything else run."""
+        woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self.resume(woken, False)
+        await woken
+        await self.wait_for_time()
+
+    async def wait_for_time(self) -> None:
+        """A feed was resumed: return at once if this turn has time left, else in a later one."""
+        while self._turn_ends is not None and perf_counter() >= self._turn_ends:
+            woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+            self._put_off.append((woken, False))
+            self._resume_soon()
+            await woken
+        if self._turn_ends is None:
+            self._turn_ends = perf_counter() + _TURN_S
+
+    def _resume_soon(self) -> None:
+        if not self._is_resuming and (self._put_off or self._woken):
+            self._is_resuming = True
             asyncio.get_running_loop().call_soon(self._resume)
 
     def _resume(self) -> None:
-        for _ in range(min(RESUMED_AT_ONCE, len(self._woken))):
-            woken, beat = self._woken.popleft()
+        self._is_resuming, self._turn_ends = False, None
+        for _ in range(min(RESUMED_AT_ONCE, len(self._put_off) + len(self._woken))):
+            woken, beat = (self._put_off or self._woken).popleft()
             if not woken.done():
                 woken.set_result(beat)
-        if self._woken:
-            asyncio.get_running_loop().call_soon(self._resume)
+        self._resume_soon()
 
     async def confirm(self) -> bool:
         """Wait until this node has applied everything acknowledged before; False: it has no leader."""
@@ -240,7 +270,7 @@ class _Feed:
         if point.told >= 0:
             self._entry, self._entry_told = point.index, 0
         if point.index <= store.applied_index:
-            feeds.read(store, self.position, self._prefix)
+            check_known(store.meta, self.position.index)
         elif options.consistency is not Consistency.STALE:
             raise Compacted(point.index, store.history_floor(), store.applied_index)
         # Else: a node that the client allows to be behind waits until it gets there.
@@ -275,6 +305,7 @@ class _Feed:
         else:
             yield self._notice(b"start", self._begins_with_id())
         beat = b""
+        await feeds.wait_for_turn()
         while True:
             part = self._read()
             if part is None:
@@ -284,7 +315,7 @@ class _Feed:
                 yield b"".join(self._events(part))
             self.position = part.position
             if not part.complete:
-                await asyncio.sleep(0)  # others want to run, too
+                await feeds.wait_for_turn()
                 continue
             if not ready:
                 ready = True
@@ -345,22 +376,24 @@ class _Feed:
         view = store.view()
         self.position = Position(view.meta.applied_index, None)
         gathered: list[bytes] = []
+        size = 0
 
         def visit(raw: bytes, record: bytes) -> None:
+            nonlocal size
             pair = decode_key(raw, record)
             gathered.append(b"event: entry\ndata: %b\n\n" % entry_json(pair))
+            size += len(gathered[-1])
 
         try:
             yield self._notice(b"start", with_id=False)
-            size = 0
-            for _ in view.walk(self._prefix, visit):
-                size += len(gathered[-1]) if gathered else 0
-                if size >= _BYTES_MAX or len(gathered) >= _ROWS_MAX:
+            for step, _ in enumerate(view.walk(self._prefix, visit), 1):
+                # A step may find nothing to tell: a tombstone, for one.
+                if size >= _BYTES_MAX or step % _ROWS_MAX == 0:
                     data = b"".join(gathered)
                     gathered.clear()
                     size = 0
                     yield data
-                    await asyncio.sleep(0)
+                    await self._feeds.wait_for_turn()
                     if time() > deadline:
                         raise NotNow(f"the state was not taken within {limit_s:g} s")
             yield b"".join(gathered)
@@ -395,8 +428,11 @@ class _Feed:
             timer.cancel()
             watches.cancel(watcher)
         if not beat:
+            await feeds.wait_for_time()
             return b""
-        return b"up to date" if await feeds.confirm() else b"no leader: there may be more"
+        is_confirmed = await feeds.confirm()
+        await feeds.wait_for_turn()  # all that waited for the confirmation come at once
+        return b"up to date" if is_confirmed else b"no leader: there may be more"
 
 
 def _change_event(change: Change) -> bytes:
