@@ -588,3 +588,16 @@ async def test_the_state_is_told_with_pauses_among_tombstones(
     chunks = await begun(feeds, node.replica.store, None, b"initial")
     assert await measure(counted, lambda: until_ready(chunks)) == []
     assert counted.most <= 11 < counted.all
+
+
+async def test_what_changes_while_a_reader_is_slow_is_told(
+    node: Node, feeds: feed_module.Feeds
+) -> None:
+    """Between its last read and its parking a feed waits for its client, and watches nothing."""
+    chunks = await begun(feeds, node.replica.store, None)
+    await until_ready(chunks)
+    apply(node, KvSet(b"a/1", b"x"))
+    following = asyncio.ensure_future(anext(chunks))
+    await _until(lambda: following.done() or node.replica.watches.count == 1)
+    apply(node, KvSet(b"a/2", b"x"))
+    assert b'"Key":"a/1"' in await following

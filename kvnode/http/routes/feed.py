@@ -407,6 +407,10 @@ class _Feed:
     async def _park(self) -> bytes:
         """Wait for a change under the prefix, or for the next heartbeat; return its text if it is."""
         feeds = self._feeds
+        if feeds.replica.store.applied_index > self.position.index:
+            # Applied while its client took what was read last: no watcher would be told of that.
+            await feeds.wait_for_turn()
+            return b""
         watches = feeds.replica.watches
         loop = asyncio.get_running_loop()
         woken: asyncio.Future[bool] = loop.create_future()
