@@ -88,11 +88,14 @@ class Authorizer:
                     return False
         return found is not None or self._default("key", access, prefix)
 
-    def readable_keys(self) -> tuple[Range, ...] | None:
-        """Return the ranges of all keys that may be read, in order; None: each has to be asked for, since
-        somebody wants to know what is only allowed by default.
-        """
-        if self._note is None and self._readable is None:
+    @property
+    def takes_notes(self) -> bool:
+        """Whether somebody wants to know what is only allowed by default: then each name has to be asked for."""
+        return self._note is not None
+
+    def readable_keys(self) -> tuple[Range, ...]:
+        """Return the ranges of all keys that may be read, in order."""
+        if self._readable is None:
             self._readable = self._find_readable()
         return self._readable
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
+from functools import partial
 from typing import Any, Final, cast
 
 from kvnode.acl.authorizer import Authorizer
@@ -19,7 +20,7 @@ from kvnode.store import records
 from kvnode.store.change_records import decode_change_key, decode_revision_key
 from kvnode.store.control import Event, decode_event
 from kvnode.store.engine import Engine, EngineSnapshot, Row, Rows
-from kvnode.store.history import Changes, Position, Revisions
+from kvnode.store.history import Changes, Position, Revisions, changes
 from kvnode.store.records import SESSION_ID_CHARACTERS, KVPair, decode_session, key_range
 from kvnode.store.registry_records import (
     CHECK_INDEX,
@@ -136,19 +137,22 @@ def _visible(
     row.
     """
     table = start[:1]
-    ranges = authorizer.readable_keys() if table in _BY_KEY else None
-    if ranges is None or stop is None or stop > key_range(table, b"")[1]:
+    if table not in _BY_KEY or stop is None or stop > key_range(table, b"")[1]:
         with closing(scan(start, stop, reverse=reverse)) as rows:
             for raw, record in rows:
                 if _TESTS.get(raw[0], _never)(authorizer, raw, record):
                     yield raw, record
         return
+    ranges = authorizer.readable_keys()
     for begin, end in reversed(ranges) if reverse else ranges:
         first = max(start, table + begin)
         last = stop if end is None else min(stop, table + end)
         if first < last:
             with closing(scan(first, last, reverse=reverse)) as rows:
-                yield from rows
+                if authorizer.takes_notes:
+                    yield from (row for row in rows if _key(authorizer, *row))
+                else:
+                    yield from rows
 
 
 def _shown(authorizer: Authorizer, raw: bytes, record: bytes | None) -> bytes | None:
@@ -266,10 +270,14 @@ class SeenStore(Store):
         rows_max: int = 1000,
         bytes_max: int = 512 * 1024,
     ) -> Changes:
-        """Return the changes under a prefix behind a point, in order."""
-        # Where nothing is hidden under the prefix, rows beside it need not be judged, and count.
-        find = self._whole.changes if self.sees_below(prefix) else super().changes
-        return find(since, prefix, rows_max=rows_max, bytes_max=bytes_max)
+        """Return the changes under a prefix behind a point, in order.
+
+        Hidden ones count toward ``rows_max``, so that they hold up nobody. So an answer that is not
+        complete may name one in its ``position``, and ``whole`` may be False for one: neither is to be shown.
+        """
+        is_seen = partial(self._authorizer.allows, "key", Access.READ)
+        whole = self._whole
+        return changes(whole.engine, whole.meta, since, prefix, rows_max, bytes_max, is_seen)
 
     def sees_below(self, prefix: bytes) -> bool:
         """Whether no key under a prefix is hidden."""

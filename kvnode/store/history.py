@@ -16,6 +16,7 @@ the row itself. The old records keep their marks, which are checked wherever a s
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing
 from typing import NamedTuple
 
@@ -144,12 +145,19 @@ def check_known(meta: Meta, index: int) -> None:
 
 
 def changes(
-    engine: Engine, meta: Meta, since: Position, prefix: bytes, rows_max: int, bytes_max: int
+    engine: Engine,
+    meta: Meta,
+    since: Position,
+    prefix: bytes,
+    rows_max: int,
+    bytes_max: int,
+    is_seen: Callable[[bytes], bool] | None = None,
 ) -> Changes:
     """Return the changes under a prefix behind ``since``, in order.
 
     At most ``rows_max`` rows of the window are read, under the prefix or not; so an answer can be empty
-    and not complete. It ends with the one that makes it ``bytes_max`` of old values.
+    and not complete. It ends with the one that makes it ``bytes_max`` of old values. Keys that
+    ``is_seen`` denies are passed like those beside the prefix.
 
     Raises:
         Compacted: The window does not reach back to ``since``.
@@ -172,7 +180,7 @@ def changes(
                 break
             read += 1
             position = Position(index, key)
-            if key.startswith(prefix):
+            if key.startswith(prefix) and (is_seen is None or is_seen(key)):
                 row = _Row(index, key, *_revision(engine, key, index))
                 size += len(row.record)
                 rows.append(row)

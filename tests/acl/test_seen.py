@@ -43,7 +43,6 @@ def test_ranges_hold_what_may_be_read(seed: int) -> None:
     for _ in range(100):
         authorizer = a_token(rng)
         ranges = authorizer.readable_keys()
-        assert ranges is not None
         for name in {a_name(rng) for _ in range(100)}:
             inside = any(begin <= name and (end is None or name < end) for begin, end in ranges)
             assert inside == authorizer.allows("key", Access.READ, name), (name, ranges)
@@ -125,3 +124,28 @@ def test_hidden_sessions_are_passed_step_by_step() -> None:
     found = [None if session is None else session.session_id for session in view.each_session()]
     assert found == [ids[0], None, None, None]
     view.close()
+
+
+def test_denied_keys_are_jumped_over_where_defaults_are_noted() -> None:
+    engine = CountingEngine()
+    store = Store(engine)
+    keys = [b"a/x", *[b"b/%d" % number for number in range(1000)], b"c/x"]
+    store.apply_batch([(at, KvSet(key, b"1")) for at, key in enumerate(keys, 1)])
+    rules = [Rule("key", "a/", True, Access.READ), Rule("key", "b/", True, Access.DENY)]
+    noted: list[bytes] = []
+    authorizer = Authorizer(rules, default_allow=True, note=lambda *said: noted.append(said[2]))
+    seen = SeenStore(store, authorizer, "x")
+    engine.rows = 0
+    assert [raw for raw, _ in seen.engine.scan(*key_range(KV, b""))] == [KV + b"a/x", KV + b"c/x"]
+    assert (engine.rows, noted) == (2, [b"c/x"])
+
+
+def test_hidden_changes_count_as_read() -> None:
+    engine = CountingEngine()
+    store = Store(engine)
+    store.apply_batch([(1, TrimHistory(0))])
+    store.apply_batch([(at, KvSet(b"b/%d" % at, b"1")) for at in range(2, 100)])
+    seen = SeenStore(store, Authorizer([], default_allow=False), "x")
+    engine.rows = 0
+    part = seen.changes(Position(1, None), rows_max=10)
+    assert (part.found, part.complete, engine.rows) == ((), False, 11)

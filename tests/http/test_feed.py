@@ -10,6 +10,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.rules import Access, Rule
+from kvnode.acl.seen import SeenStore
 from kvnode.errors import NoLeader
 from kvnode.http import HttpSettings
 from kvnode.http.query import parse_options
@@ -601,3 +604,18 @@ async def test_what_changes_while_a_reader_is_slow_is_told(
     await _until(lambda: following.done() or node.replica.watches.count == 1)
     apply(node, KvSet(b"a/2", b"x"))
     assert b'"Key":"a/1"' in await following
+
+
+@pytest.mark.parametrize("hidden", [0, 8, 9, 35])
+async def test_ids_say_nothing_of_hidden_changes(
+    node: Node, feeds: feed_module.Feeds, hidden: int
+) -> None:
+    """Wherever a read ends among them."""
+    secret = [b"a/%d/secret/%d" % (part, at) for part in (1, 2) for at in range(hidden)]
+    apply(node, *[KvSet(key, b"x") for key in (b"a/1", b"a/2", *secret)])
+    index = apply(node, KvDeleteTree(b"a/"))
+    rules = [Rule("key", name, False, Access.READ) for name in ("a/1", "a/2")]
+    seen = SeenStore(node.replica.store, Authorizer(rules, default_allow=False), "x")
+    events = await until_ready(await begun(feeds, seen, Point(index - 1, -1)))
+    told = [(event.id, event.data["Key"]) for event in events]
+    assert told == [(f"{index}.1", "a/1"), (str(index), "a/2")]

@@ -250,6 +250,8 @@ class _Feed:
         self.position = Position(0, None)
         self._entry = self._entry_told = 0
         """The index whose changes are being told, and how many of them have been."""
+        self._held: tuple[Told, ...] = ()
+        """The change that was read last, until it is known whether its entry has another one to tell."""
         self._wants_state = False
 
     async def open(self, options: Options) -> None:
@@ -311,8 +313,9 @@ class _Feed:
             if part is None:
                 beat = await self._park()
                 continue
-            if part.told:
-                yield b"".join(self._events(part))
+            data = b"".join(self._events(part))
+            if data:
+                yield data
             self.position = part.position
             if not part.complete:
                 await feeds.wait_for_turn()
@@ -320,7 +323,7 @@ class _Feed:
             if not ready:
                 ready = True
                 yield self._notice(b"ready", True)
-            elif beat and not part.told:
+            elif beat and not data:
                 yield b": %b\nid: %d\n\n" % (beat, self.position.index)
             beat = await self._park()
 
@@ -346,18 +349,22 @@ class _Feed:
         return b"event: %b\n%bdata: %b\n\n" % (name, head, dump_json(document))
 
     def _events(self, part: Part) -> Iterator[bytes]:
-        """Give each change its id, and leave out what the reader has had."""
+        """Give each change its id, and leave out what the reader has had.
+
+        An id must not say that its entry did more: that may be hidden from the reader.
+        """
         point = self._point
         skip = point.told if point is not None and point.told >= 0 else 0
-        told = part.told
-        for number, (index, event) in enumerate(told, 1):
+        told = self._held + part.told
+        is_open = bool(told) and not part.whole and told[-1].index == part.position.index
+        self._held = told[-1:] if is_open else ()
+        for number, (index, event) in enumerate(told[:-1] if is_open else told, 1):
             if index != self._entry:
                 self._entry, self._entry_told = index, 0
             self._entry_told += 1
             if point is not None and index == point.index and self._entry_told <= skip:
                 continue
-            last = told[number].index != index if number < len(told) else part.whole
-            if last:
+            if number == len(told) or told[number].index != index:
                 yield b"id: %d\n%b" % (index, event)
             else:
                 yield b"id: %d.%d\n%b" % (index, self._entry_told, event)
