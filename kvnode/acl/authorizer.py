@@ -25,8 +25,8 @@ class _Names:
     def add(self, name: bytes, access: Access, *, is_prefix: bool) -> None:
         rules = self.prefixes if is_prefix else self.exact
         rules[name] = _stronger(access, rules.get(name))
-        if is_prefix:
-            self.lengths = tuple(sorted({len(prefix) for prefix in self.prefixes}, reverse=True))
+        if is_prefix and len(name) not in self.lengths:
+            self.lengths = tuple(sorted((*self.lengths, len(name)), reverse=True))
 
     def find(self, name: bytes) -> Access | None:
         found = self.exact.get(name)
@@ -90,7 +90,7 @@ class Authorizer:
 
     @property
     def takes_notes(self) -> bool:
-        """Whether somebody wants to know what is only allowed by default: then each name has to be asked for."""
+        """Whether somebody wants to know what is only allowed by default: then each is to be asked for."""
         return self._note is not None
 
     def readable_keys(self) -> tuple[Range, ...]:

@@ -102,20 +102,19 @@ def find_all(source: Source, kind: type[D], since: str = "") -> Iterator[D]:
         yield from_row(kind, row)
 
 
-def find_named(source: Source, kind: type[N], name: str) -> N | None:
-    """Return the policy or role with a name, the built-in one included.
-
-    All are looked at, so only those that contain the name are read in full.
-    """
-    if name == MANAGEMENT.name and isinstance(MANAGEMENT, kind):
-        return MANAGEMENT
-    mark = json.dumps(name).encode()
+def find_mentioning(source: Source, kind: type[D], text: str) -> Iterator[D]:
+    """Yield those of a kind that may have a member with this text: only they are read in full."""
+    mark = json.dumps(text).encode()
     for row in read_acl_rows(source, KINDS[kind]):
         if mark in row.document:
-            found = from_row(kind, row)
-            if found.name == name:
-                return found
-    return None
+            yield from_row(kind, row)
+
+
+def find_named(source: Source, kind: type[N], name: str) -> N | None:
+    """Return the policy or role with a name, the built-in one included. All are looked at."""
+    if name == MANAGEMENT.name and isinstance(MANAGEMENT, kind):
+        return MANAGEMENT
+    return next((each for each in find_mentioning(source, kind, name) if each.name == name), None)
 
 
 def find_by_secret(source: Source, secret: str) -> Token | None:

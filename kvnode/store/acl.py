@@ -65,7 +65,7 @@ class AclWrite(NamedTuple):
 
 
 @applies(AclWrite, 40)
-def write_acl(batch: Batch, index: int, command: AclWrite) -> Result:
+def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
     """Write rows; a row keeps its create index."""
     changed = read_acl_index(batch.get)
     if changed > command.as_of:
@@ -75,11 +75,13 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Result:
         old = batch.get(raw)
         created = index if old is None else _decode(raw, old).create_index
         batch.put(raw, marked(raw, _HEAD.pack(_VERSION, created, index) + document), old)
+        yield
     for kind, row_id in command.removals:
         raw = _raw(kind, row_id)
         old = batch.get(raw)
         if old is not None:
             batch.remove(raw, old)
+        yield
     touch(batch, index, ACL_INDEX)
     return Result(True, index, index)
 

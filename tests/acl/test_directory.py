@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from kvnode.acl import directory
-from kvnode.acl.documents import Policy, Role, put
+from kvnode.acl import authorizer, directory
+from kvnode.acl.documents import Policy, Role, Token, put
+from kvnode.acl.rules import Access, Rule
+from kvnode.http.routes import login
 from kvnode.store.acl import AclWrite
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
@@ -38,3 +41,42 @@ def test_a_name_is_found_without_reading_all_others_in_full(
     assert directory.find_named(store.engine, Policy, "role-8") is not None
     builtin = directory.find_named(store.engine, Policy, directory.MANAGEMENT.name)
     assert builtin is directory.MANAGEMENT
+
+
+def test_rows_are_written_and_removed_a_step_each() -> None:
+    """An auth method takes thousands of tokens with it."""
+    roles = [Role(f"id-{number}", f"role-{number}") for number in range(100)]
+    removals = tuple([("role", role.row_id) for role in roles])
+    store = Store(MemoryEngine())
+    for entry in ((1, AclWrite(0, tuple(map(put, roles)))), (2, AclWrite(1, (), removals))):
+        assert len(list(store.applying([entry]))) >= len(roles)
+    assert not list(directory.find_all(store.engine, Role))
+
+
+def test_lengths_of_prefixes_are_not_sorted_for_each_rule(monkeypatch: pytest.MonkeyPatch) -> None:
+    sorts: list[None] = []
+
+    def counted(*args: Any, **options: Any) -> Any:
+        sorts.append(None)
+        return sorted(*args, **options)
+
+    monkeypatch.setattr(authorizer, "sorted", counted, raising=False)
+    rules = [Rule("key", f"{number}/", True, Access.READ) for number in range(100)]
+    assert authorizer.Authorizer(rules, default_allow=False).allows("key", Access.READ, b"77/a")
+    assert len(sorts) == 2
+
+
+def test_an_auth_method_is_deleted_without_reading_the_tokens_of_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    tokens = [Token(f"id-{number}", f"s{number}", auth_method="other") for number in range(50)]
+    tokens += [Token("own", "s", auth_method="gone"), Token("similar", "t", "gone")]
+    store = Store(MemoryEngine())
+    store.apply_batch([(1, AclWrite(0, tuple(map(put, tokens))))])
+    decode = Mock(wraps=directory.from_row)
+    monkeypatch.setattr(directory, "from_row", decode)
+    monkeypatch.setattr(login.bodies, "wanted_name", lambda *_: "gone")
+    routes = Mock(_rows=Mock(change=lambda plan: plan(store.engine)))
+    change: Any = login.LoginRoutes.delete_method(routes, Mock())
+    assert change.removals == [("auth-method", "gone"), ("token", "own"), ("secret", "s")]
+    assert decode.call_count == 2

@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.directory import find, find_all, find_named
+from kvnode.acl.directory import find, find_all, find_mentioning, find_named
 from kvnode.acl.documents import (
     KINDS,
     AuthMethod,
@@ -251,7 +251,7 @@ class LoginRoutes:
                 for rule in find_all(engine, BindingRule)
                 if rule.method == name
             ]
-            for token in find_all(engine, Token):
+            for token in find_mentioning(engine, Token, name):
                 if token.auth_method == name:
                     rows += rows_of(token)
             return Change((), rows, lambda _: True)
