@@ -321,6 +321,22 @@ def test_a_late_result_of_an_earlier_leader_counts_and_a_late_refusal_does_not(
     assert len(setup.pending.writes) == 2, "nothing is there twice"
 
 
+@pytest.mark.parametrize("leads", [False, True])
+def test_a_write_that_got_its_answer_late_is_not_sent_again(setup: Setup, leads: bool) -> None:
+    """By the time that there is a leader again its key may be forgotten, and newer values written."""
+    answers = repeatable(setup)
+    setup.flush("old")
+    setup.forwarder.follow(None)  # type: ignore[arg-type]
+    setup.wire.answer([OK])
+    assert answers.calls == 1
+    if leads:
+        assert setup.pending.take_writes() == []
+    else:
+        setup.flush("new")
+        assert setup.wire.asked == []
+    assert not setup.pending.writes
+
+
 @pytest.mark.parametrize(
     ("answer", "error"),
     [

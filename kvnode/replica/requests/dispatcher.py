@@ -124,9 +124,7 @@ class Dispatcher:
             if deletions.count:
                 self._propose_deletion()
             if not self._are_stragglers and not self._writes.go_on(len(pending.writes)):
-                batch = pending.take_writes(self._room_for_long())
-                if batch:
-                    self._propose(batch)
+                self._propose(pending.take_writes(self._room_for_long()))
             if self._can_read and not self._reads.go_on(len(pending.reads)):
                 self._confirm(pending.take_reads(IN_CORE))
             return
@@ -166,8 +164,7 @@ class Dispatcher:
             due = self._deletions.take_due()
         except Overloaded:
             return  # in a later turn
-        if due:
-            self._propose(due)
+        self._propose(due)
 
     @property
     def can_go_on(self) -> bool:
@@ -213,6 +210,8 @@ class Dispatcher:
 
     def _propose(self, batch: list[WriteRequest]) -> None:
         node, pending = self._node, self._pending
+        if not batch:
+            return
         if self._is_overloaded():
             # What is committed waits in memory until it can be applied: there must not be more and more.
             for request in batch:

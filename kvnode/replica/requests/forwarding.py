@@ -176,6 +176,8 @@ class Forwarder:
             if batch and size > self._settings.forward_batch_bytes_max:
                 break
             request = queue.popleft()
+            if not self._pending.is_open(request):
+                continue
             if type(request.command) in MAY_BE_NEW:
                 refusal = self._refusal(request.command, leader)
                 if refusal is not None:

@@ -131,7 +131,8 @@ class PendingRequests:
         self.count = 0
         self.bytes = 0
         self.writes: deque[WriteRequest] = deque()
-        """Short ones, not proposed and not forwarded yet."""
+        """Short ones, not proposed and not forwarded yet. One that waits to be sent again may be answered
+        meanwhile: then it has no deadline any more, and must go nowhere (``is_open``)."""
         self.long_writes: deque[WriteRequest] = deque()
         """Long ones wait apart, so that short ones can pass them."""
         self.reads: deque[ReadRequest] = deque()
@@ -224,12 +225,13 @@ class PendingRequests:
             long_bytes: For how much of long ones there is room, see ``weight_of``. The last one may need
                 more.
         """
-        batch = list(self.writes)
+        batch = [request for request in self.writes if request in self._open]
         self.writes.clear()
         while self.long_writes and long_bytes > 0:
             request = self.long_writes.popleft()
-            long_bytes -= weight_of(request)
-            batch.append(request)
+            if request in self._open:
+                long_bytes -= weight_of(request)
+                batch.append(request)
         self._has_local_only &= bool(self.reads or self.long_writes)
         return batch
 
