@@ -115,6 +115,19 @@ def test_what_comes_behind_waits_and_is_applied_afterwards() -> None:
     alike(cluster)
 
 
+def test_a_session_of_the_archive_is_not_called_unknown_while_the_new_state_is_built() -> None:
+    """Another node may have shown it already; its client would give it up."""
+    cluster, leader, finish = staged()
+    answers = begin(cluster, leader, finish)
+    renewal = Answers()
+    leader.replica.renew_session(HOLDER, renewal)
+    cluster.run(0.1)
+    assert not renewal.calls
+    release(cluster)
+    cluster.until(lambda: answers.calls and renewal.calls)
+    assert isinstance(renewal.value, Session)
+
+
 @pytest.mark.parametrize("through", [0, 1])
 def test_renewals_go_on_while_the_new_state_is_built(through: int) -> None:
     """However long that takes: clients give up a session that they cannot renew."""

@@ -6,8 +6,9 @@ node that leads no more must not promise time that the next leader does not know
 every session its time in full, so that it may well answer the renewal.
 
 It also waits until the store holds what was committed before. Not so while a restored state takes the store's
-place: that may take longer than clients wait before they give up their session, and until it is there nobody
-was told of a write behind it. The old state answers.
+place: that may take longer than clients wait before they give up their session. The old state answers then,
+as if the renewal had come just before the restore, which may end any session without notice. A session that
+it does not have may be in the new one, which other nodes may show already: that renewal is asked for again.
 """
 
 from __future__ import annotations
@@ -209,7 +210,7 @@ class Renewals:
             session = self._renew_session(session_id)
             if session is not None:
                 room -= _size(session)
-            found.append(session)
+            found.append(AGAIN if session is None and self._is_restoring() else session)
         return found
 
     def _answered(self, batch: list[_Renewal], found: Any, error: KvnodeError | None) -> None:
