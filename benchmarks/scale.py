@@ -1,11 +1,10 @@
 """What large requests cost, and what others notice of them, by the number of keys.
 
-    python benchmarks/scale.py [--keys 1000,100000] [--value-bytes 100] [--watchers 1000]
+    python benchmarks/scale.py [--keys 1000,100000] [--value-bytes 100] [--watchers 10,10000]
 
 For each number of keys three fresh nodes are filled and measured: processor time of an ordinary put and get,
-memory, a list, a snapshot, its restore, watchers that wake together, the end of a session with many locks,
-the removal of a node with many services, a recursive delete, a restart. During each, another process asks all
-nodes for their health, writes and reads, and notes the slowest answer of each kind.
+memory, a restart, and every kind of request whose work grows with the data or with the clients. During each,
+another process asks all nodes for their health, writes and reads, and notes the slowest answer of each kind.
 """
 
 from __future__ import annotations
@@ -36,13 +35,19 @@ from benchmarks.loader import load
 from benchmarks.processes import HarnessError
 from benchmarks.systems import NODES, ROOT, call, running
 from benchmarks.turns import say
-from benchmarks.waiting import ManyKvnode, measure_wakes, raise_file_limit
+from benchmarks.waiting import Client, ManyKvnode, measure_wakes, raise_file_limit
 
 _PER_TXN = 64
 _LOCKS = 10_000
 """Held by one session."""
 _SERVICES = 1_000
 """On one node, with a check each."""
+_COPIED = 5_000
+"""Keys with a time to live: as many as one copy takes."""
+_FOLLOWERS = 2_000
+"""Clients that follow a prefix of 100 keys."""
+_STEADY_S = 5
+"""For how long their keys change, and one client sends large values."""
 _PAGE = 100_000
 """Keys in one answer to a list."""
 _OPERATIONS = 5_000
@@ -232,6 +237,58 @@ def list_all(port: int, prefix: str) -> None:
             after = answer.headers["X-Kvnode-Next-After"]
 
 
+async def steadily(port: int, per_second: int, path: str, value_bytes: int) -> None:
+    """Write other values to a hundred keys in turn, each after the answer before."""
+    client, rng, began = await Client(port).open(), Random(0), time.monotonic()
+    for number in range(per_second * _STEADY_S):
+        await client.ask("PUT", f"{path}{number % 100}", rng.randbytes(value_bytes))
+        await asyncio.sleep(began + (number + 1) / per_second - time.monotonic())
+    client.close()
+
+
+async def follow_together(port: int) -> None:
+    """Many clients follow one list, which changes fifty times a second."""
+
+    async def follow(client: Client) -> None:
+        index = "1"
+        while True:
+            headers, _ = await client.ask("GET", f"/v1/kv/followed/?recurse&index={index}")
+            index = headers["x-consul-index"]
+
+    clients = [await Client(port).open() for _ in range(_FOLLOWERS)]
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(follow(client)) for client in clients]
+        await steadily(port, 50, "/v1/kv/followed/", 100)
+        for task, client in zip(tasks, clients, strict=True):
+            task.cancel()
+            client.close()
+
+
+def puts(prefix: str, count: int, query: str = "") -> Iterator[bytes]:
+    """Requests that write small keys, one each."""
+    return (put(f"/v1/kv/{prefix}{number}{query}", "v" * 98) for number in range(count))
+
+
+def until_expired(url: str, prefix: str) -> None:
+    deadline = time.monotonic() + _READY_S
+    while json.loads(call("GET", f"{url}/v1/kv/{prefix}?keys&limit=1")):
+        if time.monotonic() > deadline:
+            raise HarnessError(f"{prefix} has not expired within {_READY_S:.0f} s")
+        time.sleep(0.1)
+
+
+def long_turns(cluster: ManyKvnode) -> Iterator[str]:
+    """What the nodes themselves say of their longest turns of work."""
+    lines = [
+        json.loads(line)
+        for log in cluster.directory.glob("*.log")
+        for line in log.read_text().splitlines()
+        if "loop_turn_was_long" in line
+    ]
+    for line in sorted(lines, key=lambda line: -line["processor_seconds"])[:12]:
+        yield f"{line['processor_seconds']} s of {line['seconds']}, {line['cause']}: {line['doing']}"
+
+
 def until_ready(url: str) -> None:
     deadline = time.monotonic() + _READY_S
     while time.monotonic() < deadline:
@@ -242,6 +299,43 @@ def until_ready(url: str) -> None:
         else:
             return
     raise HarnessError(f"{url} was not ready within {_READY_S:.0f} s")
+
+
+def many_clients(cluster: ManyKvnode, port: int, watchers: Sequence[int]) -> list[Step]:
+    """Many who wait, and one who sends much."""
+    steps: list[Step] = []
+    for count in watchers:
+        with observed(cluster, f"wake {count:,} watchers", steps):
+            asyncio.run(measure_wakes(port, count, count))
+    load(port, puts("followed/", 100), "true", timeout_s=_TIMEOUT_S)
+    with observed(cluster, f"{_FOLLOWERS:,} clients follow a list", steps):
+        asyncio.run(follow_together(port))
+    with observed(cluster, "one client writes 10 MB/s", steps):
+        asyncio.run(steadily(port, 20, "/v1/kv/large/", 500_000))
+    return steps
+
+
+def many_rows(cluster: ManyKvnode, port: int, url: str) -> list[Step]:
+    """Short requests that mean much work."""
+    steps: list[Step] = []
+    call("PUT", f"{url}/v1/kv/mark", b"x")
+    index = json.loads(call("GET", f"{url}/v1/kv/mark"))[0]["ModifyIndex"]
+    session = json.loads(call("PUT", f"{url}/v1/session/create", b'{"LockDelay": "1s"}'))["ID"]
+    load(port, locks(session), "Results", timeout_s=_TIMEOUT_S)
+    with observed(cluster, "watch all keys from an old index", steps):
+        call("GET", f"{url}/v1/kv/big/?keys&limit=1&index={index}&wait=3s")
+    with observed(cluster, f"read {_LOCKS:,} keys in a transaction", steps):
+        call("PUT", f"{url}/v1/txn", b'[{"KV": {"Verb": "get-tree", "Key": "held/"}}]')
+    with observed(cluster, f"end a session with {_LOCKS:,} locks", steps):
+        call("PUT", f"{url}/v1/session/destroy/{session}", timeout_s=_TIMEOUT_S)
+    load(port, services(), "true", timeout_s=_TIMEOUT_S)
+    with observed(cluster, f"remove a node with {_SERVICES:,} services", steps):
+        call("PUT", f"{url}/v1/catalog/deregister", b'{"Node": "many"}', timeout_s=_TIMEOUT_S)
+    load(port, puts("timed/", _COPIED, "?ttl=5s"), "true", timeout_s=_TIMEOUT_S)
+    with observed(cluster, f"move {_COPIED:,} keys, which then expire", steps):
+        call("PUT", f"{url}/v1/kv/moved/?move=timed/&recurse")
+        until_expired(url, "moved/")
+    return steps
 
 
 def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict[str, Any]:
@@ -262,28 +356,30 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
         curl("--output", str(archive), f"{url}/v1/snapshot")
     with observed(cluster, "restore it", steps):
         curl("--request", "PUT", "--data-binary", f"@{archive}", f"{url}/v1/snapshot")
-    if options.watchers:
-        with observed(cluster, f"wake {options.watchers} watchers", steps):
-            asyncio.run(measure_wakes(port, options.watchers, 0))
-    session = json.loads(call("PUT", f"{url}/v1/session/create", b'{"LockDelay": "1s"}'))["ID"]
-    load(port, locks(session), "Results", timeout_s=_TIMEOUT_S)
-    with observed(cluster, f"end a session with {_LOCKS} locks", steps):
-        call("PUT", f"{url}/v1/session/destroy/{session}", timeout_s=_TIMEOUT_S)
-    load(port, services(), "true", timeout_s=_TIMEOUT_S)
-    with observed(cluster, f"remove a node with {_SERVICES} services", steps):
-        call("PUT", f"{url}/v1/catalog/deregister", b'{"Node": "many"}', timeout_s=_TIMEOUT_S)
-    with observed(cluster, "delete all keys", steps):
-        curl("--request", "DELETE", f"{url}/v1/kv/big/?recurse")
-    load(port, transactions(keys, size), "Results", timeout_s=_TIMEOUT_S)
+    steps += many_clients(cluster, port, options.watchers)
+    steps += many_rows(cluster, port, url)
     follower = (cluster.leader() + 1) % NODES
     began = time.monotonic()
     cluster.restart(follower)
     until_ready(cluster.url(follower))
+    restart_s = round(time.monotonic() - began, 2)
+    with observed(cluster, "delete all keys", steps):
+        curl("--request", "DELETE", f"{url}/v1/kv/big/?recurse")
+        call("GET", f"{url}/v1/kv/big/?keys&limit=1")
+        until_calm(cluster)  # their history is trimmed
+    load(port, transactions(keys, size), "Results", timeout_s=_TIMEOUT_S)
+    until_calm(cluster)
+    with observed(cluster, "replace them in a transaction", steps):
+        ops = [{"Verb": "delete-tree", "Key": "big/"}, {"Verb": "set", "Key": "big/00000000"}]
+        body = json.dumps([{"KV": op} for op in ops]).encode()
+        call("PUT", f"{url}/v1/txn", body, timeout_s=_TIMEOUT_S)
+    for line in long_turns(cluster):
+        say(f"  {line}")
     return {
         "keys": keys,
         **costs,
         "memory_mib": max(memory),
-        "restart_s": round(time.monotonic() - began, 2),
+        "restart_s": restart_s,
         "steps": [asdict(step) for step in steps],
     }
 
@@ -317,12 +413,16 @@ def show(found: Sequence[dict[str, Any]]) -> str:
     return "\n".join(lines)
 
 
+def numbers(text: str) -> list[int]:
+    return [number for number in map(int, text.split(",")) if number]
+
+
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H%M%SZ")
-    parser.add_argument("--keys", default="1000,10000,100000")
+    parser.add_argument("--keys", type=numbers, default="1000,10000,100000")
     parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--watchers", type=int, default=1000, help="0: not measured")
+    parser.add_argument("--watchers", type=numbers, default="10,10000", help="0: not measured")
     parser.add_argument("--data-dir", type=Path, default=ROOT / ".cache/bench")
     parser.add_argument(
         "--json", type=Path, default=ROOT / f"benchmarks/results/scale-{started}.json"
@@ -330,7 +430,7 @@ def main(argv: Sequence[str]) -> int:
     options = parser.parse_args(argv)
     raise_file_limit()
     found: list[dict[str, Any]] = []
-    for keys in map(int, options.keys.split(",")):
+    for keys in options.keys:
         say(f"{keys:,} keys")
         try:
             with running(ManyKvnode, options.data_dir) as cluster:
