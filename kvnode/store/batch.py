@@ -53,6 +53,7 @@ from kvnode.store.records import (
     find,
     order_key,
 )
+from kvnode.store.results import Result
 from kvnode.store.steps import Steps, finish
 
 _COUNTED = tuple(name for name in Meta._fields if name != "applied_index")
@@ -192,6 +193,13 @@ class Batch:
             if getattr(written, name) != getattr(before, name):
                 setattr(self, name, getattr(written, name))
         self.changes += written.changes
+
+    def as_prepared(self, index: int, command: object) -> Steps[Result | None]:
+        """Carry a command out by what was computed before; None: that was not done, or is of no use."""
+        done: Result | None = None
+        if self.prepared is not None:
+            done = yield from self.prepared(self, index, command)
+        return done
 
     def get(self, raw: bytes) -> bytes | None:
         """Return a record as this batch sees it, or None."""

@@ -127,6 +127,8 @@ class KvCopy(NamedTuple):
 @applies(KvCopy, 33, adds_data=True, idempotent=True)
 def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
     """Copy or move: all, or nothing and why."""
+    if (done := (yield from batch.as_prepared(index, command))) is not None:
+        return done
     sources = yield from _sources(batch, command)
     if isinstance(sources, Refused):
         return Result(sources, index)

@@ -18,7 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
-from typing import NamedTuple
+from itertools import islice
+from typing import Final, NamedTuple
 
 from kvnode.errors import Compacted
 from kvnode.store.batch import Batch
@@ -34,11 +35,16 @@ from kvnode.store.change_records import (
     revision_key,
 )
 from kvnode.store.commands import applies
+from kvnode.store.control import read_level
 from kvnode.store.engine import Engine
 from kvnode.store.fields import Int63
 from kvnode.store.records import CHANGES, HISTORY_LIMIT, KV, KVPair, Meta, decode_key, key_range
 from kvnode.store.results import Result
 from kvnode.store.steps import Steps
+
+FORGOTTEN_MAX: Final = 2000
+"""Rows that one trim removes, from feature level 1 on: later entries wait for it, and a deleted tree may have
+left a hundred times as many at one index. What remains lies below the floor, and goes with the next trims."""
 
 
 class Position(NamedTuple):
@@ -111,13 +117,18 @@ class TrimHistory(NamedTuple):
 @applies(TrimHistory, 25)
 def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result]:
     """Forget changes, oldest first, and switch recording; no index moves."""
-    upto = min(command.upto, index)
+    upto = gone = min(command.upto, index)
     forgotten = 0
     if batch.history_rows and upto > batch.history_base:
         start = change_stop(batch.history_base)  # what lies below is gone, and would only cost time
-        with closing(batch.scan(start, change_stop(upto))) as rows:
-            forgotten = yield from batch.forget(rows)
-    batch.history_base = max(batch.history_base, upto)
+        at_most = FORGOTTEN_MAX if read_level(batch.get) >= 1 else None
+        with closing(batch.scan_in_order(start, change_stop(upto))) as rows:
+            forgotten = yield from batch.forget(islice(rows, at_most))
+            left = next(rows, None)
+        if left is not None:
+            gone = decode_change_key(left[0])[0] - 1
+            batch.emptied += ((start, left[0]),)  # the next trim begins at the same place
+    batch.history_base = max(batch.history_base, gone)
     if not (command.recording and batch.recording):
         batch.history_floor = index  # nothing that was done before is known any more, or will be
     batch.history_floor = max(batch.history_floor, upto)
@@ -295,8 +306,8 @@ def history(engine: Engine, meta: Meta, key: bytes, limit: int, bytes_max: int) 
 def trim_bound(engine: Engine, meta: Meta, rows: int, size: int, at_most: int) -> int:
     """Return up to which index to trim so that ``rows`` changes and ``size`` bytes go; 0: nothing.
 
-    About ``at_most`` changes go at a time, so that applying it stays short; what one entry did goes as a
-    whole.
+    About ``at_most`` changes go at a time, so that applying it stays short; what one entry did leaves the
+    window as a whole.
     """
     if (rows <= 0 and size <= 0) or not meta.history_rows:
         return 0

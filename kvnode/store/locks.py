@@ -273,10 +273,8 @@ class SessionDestroy(NamedTuple):
 @applies(SessionDestroy, 8, idempotent=True)
 def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[Result]:
     """End a session: what it holds is released or deleted, and cannot be locked for a while."""
-    if batch.prepared is not None:
-        done: Result | None = yield from batch.prepared(batch, index, command)
-        if done is not None:
-            return done
+    if (done := (yield from batch.as_prepared(index, command))) is not None:
+        return done
     holder = command.session_id.encode("ascii")
     session = batch.session(holder)
     if session is None:

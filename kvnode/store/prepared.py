@@ -1,9 +1,10 @@
 """What a large command writes, computed before its entry is applied.
 
-The work of deleting a tree, of ending a session or of removing a node grows with what there is, and later
-entries cannot be applied meanwhile. Nearly all that it writes is known beforehand, if the entry's index is:
-the history of the changed keys has it in its raw keys. So whoever knows that index prepares the command on a
-state of some moment, in steps, while other entries are applied. At its own place the entry then needs little.
+The work of deleting, copying or moving a tree, of ending a session or of removing a node grows with what
+there is, and later entries cannot be applied meanwhile. Nearly all that it writes is known beforehand, if the
+entry's index is: the history of the changed keys has it in its raw keys. So whoever knows that index
+prepares the command on a state of some moment, in steps, while other entries are applied. At its own place
+the entry then needs little.
 
 This is about time and never about the outcome: what does not fit is not used, and the command is carried out
 as if nothing had been prepared. A node that did not prepare, or stopped on the way, ends in the same state.
@@ -22,6 +23,7 @@ from kvnode.store.batch import Batch
 from kvnode.store.change_records import change_bytes, change_key, encode_change, revision_size
 from kvnode.store.commands import HANDLERS, Command
 from kvnode.store.engine import Engine, EngineSnapshot, Prepared, Rows, Write, in_parts
+from kvnode.store.extensions import KvCopy
 from kvnode.store.kv import KvDeleteTree, delete_rows
 from kvnode.store.locks import SessionDestroy
 from kvnode.store.records import DIGEST_MASK, HELD, KV, MARK_BYTES, SERVICES, Meta, key_range
@@ -61,6 +63,8 @@ def extent_of(command: Command) -> tuple[bytes, bytes, int] | None:
     """
     if isinstance(command, KvDeleteTree):
         return *key_range(KV, command.prefix), 1
+    if isinstance(command, KvCopy) and command.tree:
+        return *key_range(KV, command.source), 1
     if isinstance(command, SessionDestroy):
         return *key_range(HELD, command.session_id.encode("ascii")), 1
     if isinstance(command, Deregister) and not (command.service_id or command.check_id):

@@ -151,10 +151,8 @@ class Deregister(NamedTuple):
 @applies(Deregister, 12)
 def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
     """Remove a service, a check or a node."""
-    if batch.prepared is not None:
-        done: Result | None = yield from batch.prepared(batch, index, command)
-        if done is not None:
-            return done
+    if (done := (yield from batch.as_prepared(index, command))) is not None:
+        return done
     node, service_id, check_id, if_critical, keeps_unbound = command
     if if_critical:
         check = Registry(batch).check(node, if_critical)

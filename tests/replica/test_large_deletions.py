@@ -8,6 +8,7 @@ from kvnode.errors import KvnodeError, Timeout
 from kvnode.replica.requests import large_deletions
 from kvnode.store import store as store_module
 from kvnode.store.commands import Command
+from kvnode.store.extensions import KvCopy
 from kvnode.store.kv import KvDeleteTree, KvSet
 from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.prepared import PreparedCommand, PreparedTree
@@ -18,6 +19,7 @@ from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Answers, Cluster, Machine
 from tests.replica.test_applier import alike
 from tests.store.reads import list_keys
+from tests.store.test_prepared import noting
 
 KEYS = 50
 SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
@@ -98,15 +100,27 @@ def test_others_write_while_a_transaction_replaces_a_tree(
     assert list_keys(leader.replica.store) == [b"big/7", b"other"]
 
 
+@pytest.mark.parametrize("move", [False, True])
+def test_others_write_while_a_tree_is_copied(monkeypatch: pytest.MonkeyPatch, move: bool) -> None:
+    used = noting(monkeypatch, PreparedCommand)
+    cluster, leader = filled(level=1)
+    leader.worker.queue.hold = True
+    copy = KvCopy(b"big/", b"new/", True, move, False, None, KEYS, 1 << 20, 100)
+    answers, other = cluster.machines[1].ask(copy), cluster.machines[1].write(b"other")
+    cluster.until(lambda: other.calls and leader.replica.store.prepared, 1.0)
+    assert answers.calls == 0
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    alike(cluster)
+    assert (answers.value.value, used) == (KEYS, [True] * 3)
+    assert leader.replica.store.count() == 1 + (KEYS if move else 2 * KEYS)
+
+
 @pytest.mark.parametrize("end", [SessionDestroy(SESSION), Deregister("n1")])
 def test_every_node_prepares_the_end_of_a_session_or_of_a_node(
     monkeypatch: pytest.MonkeyPatch, end: Command
 ) -> None:
-    used: list[bool] = []
-    real = PreparedCommand._fits
-    monkeypatch.setattr(
-        PreparedCommand, "_fits", lambda *what: bool(used.append(real(*what)) or used[-1])
-    )
+    used = noting(monkeypatch, PreparedCommand)
     cluster, leader = filled(level=1)
     node = Register("n1", Node("", "n1", "10.0.0.1"))
     services = [Register("n1", service=Service("n1", f"s{number}", "web")) for number in range(9)]

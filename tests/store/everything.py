@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 from kvnode.store.commands import Command
+from kvnode.store.control import RaiseLevel
 from kvnode.store.extensions import KvCopy, KvExpire
 from kvnode.store.history import TrimHistory
 from kvnode.store.idempotency import Idempotent, ReapIdempotencyKeys
@@ -24,6 +25,7 @@ def entries(seed: int, count: int) -> list[tuple[int, Command | None]]:
     """Return a log from index 1 on."""
     rng = random.Random(seed)
     first: list[Command | None] = [TrimHistory(0, True, rng.choice((300, 3000, 1 << 20)))]
+    first += [RaiseLevel(seed // 2 % 2)]
     first += [Register(name, Node("", name, "10.0.0.1")) for name in NODES]
     drawn = [_draw(rng, index) for index in range(len(first) + 1, count + 1)]
     return list(enumerate(first + drawn, 1))

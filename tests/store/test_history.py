@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import Compacted, CorruptLog
+from kvnode.store import history
 from kvnode.store.change_records import revision_key
 from kvnode.store.commands import Command
+from kvnode.store.control import RaiseLevel
 from kvnode.store.engine import Engine
 from kvnode.store.history import Change, Position, TrimHistory
 from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
@@ -308,3 +310,25 @@ def test_a_damaged_change_is_refused(engine: Engine, store: Store) -> None:
         with pytest.raises(CorruptLog):
             told(store)
         assert check(store)
+
+
+@pytest.mark.parametrize(("level", "trims"), [(0, [10]), (1, [4, 4, 2])])
+def test_what_one_entry_did_leaves_the_window_at_once_and_the_disk_in_parts(
+    store: Store, monkeypatch: pytest.MonkeyPatch, level: int, trims: list[int]
+) -> None:
+    """Else all writes would wait for the history of a deleted tree, as long as for the tree."""
+    monkeypatch.setattr(history, "FORGOTTEN_MAX", 4)
+    fill(store, *[KvSet(b"t/%d" % number, b"old") for number in range(10)], TrimHistory(4))
+    fill(store, TrimHistory(10), RaiseLevel(level), KvDeleteTree(b"t/"), KvSet(b"t/9", b"new"))
+    deleted_at, forgotten = store.applied_index - 1, []
+    while bound := store.trim_bound(store.meta.history_rows - 1, 0, 2):
+        (result,) = store.apply_batch([(store.applied_index + 1, TrimHistory(bound))])
+        forgotten.append(result.value)
+        assert (store.history_floor(), check(store)) == (deleted_at, [])
+        with pytest.raises(Compacted):
+            store.changes(Position(deleted_at, b"t/5"))
+        assert plain(told(store, Position(deleted_at, None))) == [
+            (deleted_at + 1, b"t/9", Cause.PUT, None, b"new")
+        ]
+        assert store.as_of(b"t/9", deleted_at) is None
+    assert forgotten == trims

@@ -7,7 +7,7 @@ from itertools import islice
 
 import pytest
 
-from kvnode.store import kv
+from kvnode.store import history, kv
 from kvnode.store import store as store_module
 from kvnode.store.changes import CheckChange, KeyChange, RegistryChange, SessionChange, TtlChange
 from kvnode.store.commands import Command
@@ -59,6 +59,7 @@ def test_whatever_the_pauses_the_engine_holds_the_same_bytes(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And until it takes effect, in one step, a reader sees the state before."""
+    monkeypatch.setattr(history, "FORGOTTEN_MAX", 5)
     log = entries(seed, 250)
     expected, expected_heard, expected_results = at_once(log, random.Random(seed))
     monkeypatch.setattr(store_module, "WRITE_AT_ONCE", seed % 3 * 10)

@@ -24,6 +24,7 @@ from kvnode.replica.requests.pending import (
 )
 from kvnode.store.acl import Permitted, without_permit
 from kvnode.store.commands import Command
+from kvnode.store.extensions import KvCopy
 from kvnode.store.idempotency import Idempotent
 from kvnode.store.kv import KvDeleteTree
 from kvnode.store.locks import KvLock, KvPut, SessionDestroy
@@ -32,10 +33,10 @@ from kvnode.store.results import Result
 from kvnode.store.txn import Txn
 
 _CHECKED = (
-    frozenset({KvLock, Txn, KvPut, Idempotent, KvDeleteTree, SessionDestroy, Deregister})
+    frozenset({KvLock, Txn, KvPut, Idempotent, KvDeleteTree, KvCopy, SessionDestroy, Deregister})
     | MAY_BE_NEW
 )
-"""Commands that may lock keys or delete many, and those that a member may be too old for."""
+"""Commands that may lock keys or change many, and those that a member may be too old for."""
 _REPORTS = frozenset({UpdateCheck, Register, Txn, Idempotent})
 """Commands that may restart the clock of a check."""
 STRAGGLER_RATIO: Final = 4

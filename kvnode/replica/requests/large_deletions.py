@@ -3,7 +3,8 @@
 Such a deletion can be prepared while other entries are applied, by who knows at which index it will come
 (``kvnode.store.prepared``). So the leader chooses a place ahead of the log's end. Others' writes go on, and
 fill the log up to there; what is missing when all is ready is filled with empty entries. Whatever goes wrong,
-the deletion is proposed as any other write.
+the deletion is proposed as any other write. A transaction that deletes a large tree goes the same way, and so
+does a copy or a move of one.
 """
 
 from __future__ import annotations

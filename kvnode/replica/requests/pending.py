@@ -424,7 +424,7 @@ def _timeout(request: Request, *, has_leader: bool) -> KvnodeError:
         text = "the write was not confirmed in time; its outcome is unknown"
         return Timeout(text, took_effect="unknown")
     if request.stage == KEPT:
-        return Timeout("other large deletions took too long; nothing was deleted", took_effect="no")
+        return Timeout("other large writes took too long; nothing was changed", took_effect="no")
     if request.stage == AWAITS_STORE:
         return Timeout("this node could not catch up in time", took_effect="no")
     if request.stage in (IN_CORE, SENT):
