@@ -29,7 +29,7 @@ from collections.abc import Sequence
 from enum import IntEnum
 from struct import Struct
 from struct import error as StructError
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from kvnode.disk.files import SECTOR
@@ -39,21 +39,23 @@ from kvnode.raft.types import Entry, EntryKind, Index, Term
 FORMAT = 1
 """Version of everything in this module."""
 
-ALIGN = 32
-FRAME_HEADER_BYTES = 32
-ENTRY_HEADER_BYTES = 16
-SEAL_BYTES = FRAME_HEADER_BYTES + ALIGN
+ALIGN: Final = 32
+FRAME_HEADER_BYTES: Final = 32
+ENTRY_HEADER_BYTES: Final = 16
+SEAL_BYTES: Final = FRAME_HEADER_BYTES + ALIGN
 """Room kept at the end of a segment for the frame that closes it."""
 ENTRY_BYTES_MAX = 64 << 20
 """Bound on one entry's data. Requests are bounded far below; a longer one on disk is damage."""
 
 _SEGMENT = Struct("<8sIIQQQ")  # magic, format, 0, sequence, first index, size in bytes
 _SEGMENT_MAGIC = b"kvnodlog"
-_CRC = Struct("<I")
-_FRAME = Struct("<HBBIIQII")  # magic, type, flags, payload bytes, count, first index, body crc, 0
+_CRC: Final = Struct("<I")
+_FRAME: Final = Struct(
+    "<HBBIIQII"
+)  # magic, type, flags, payload bytes, count, first index, body crc, 0
 _FRAME_MAGIC = 0x4B76
 _FRAME_MAGIC_BYTES = _FRAME_MAGIC.to_bytes(2, "little")
-_ENTRY = Struct("<QIB3x")  # term, data bytes, kind
+_ENTRY: Final = Struct("<QIB3x")  # term, data bytes, kind
 _PADDING = b"\xff" * (ALIGN + 8)
 _PADDING_MIN = 8
 _MASKED = 1

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Final
 
 from kvnode.errors import Overloaded
 
-LARGE_ANSWER_BYTES = 8 * 1024
+LARGE_ANSWER_BYTES: Final = 8 * 1024
 """Answers up to this length are not counted: they are bounded by the number of requests."""
 REFUSED_MAX = 1_024
 """Connections above the bound that may be open at a time, to be told so; the next ones are cut."""

@@ -10,15 +10,15 @@ import json
 import re
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-VARY = b"Vary: Accept-Encoding\r\nX-Consul-Default-ACL-Policy: allow\r\n"
+VARY: Final = b"Vary: Accept-Encoding\r\nX-Consul-Default-ACL-Policy: allow\r\n"
 """On every answer under ``/v1``."""
 
-JSON_TYPE = b"Content-Type: application/json\r\n"
-TEXT_TYPE = b"Content-Type: text/plain; charset=utf-8\r\n"
-HTML_TYPE = b"Content-Type: text/html; charset=utf-8\r\n"
-RETRY_AFTER = b"Retry-After: 1\r\n"
+JSON_TYPE: Final = b"Content-Type: application/json\r\n"
+TEXT_TYPE: Final = b"Content-Type: text/plain; charset=utf-8\r\n"
+HTML_TYPE: Final = b"Content-Type: text/html; charset=utf-8\r\n"
+RETRY_AFTER: Final = b"Retry-After: 1\r\n"
 """Seconds. A leader is usually elected within one or two."""
 
 
@@ -32,7 +32,7 @@ class Response(NamedTuple):
     body: bytes = b""
 
 
-_STATUS_LINES = {
+_STATUS_LINES: Final = {
     status.value: b"HTTP/1.1 %d %b\r\n" % (status.value, status.phrase.encode())
     for status in HTTPStatus
 }
@@ -99,7 +99,7 @@ _ESCAPES = {
     "\u2029": "\\u2029",
 }
 _TO_ESCAPE = re.compile(r"[<>&\u2028\u2029\ud800-\udfff]")
-_PLAIN_KEY = re.compile(rb"[ !#-%'-;=?-\[\]-~]*").fullmatch
+_PLAIN_KEY: Final = re.compile(rb"[ !#-%'-;=?-\[\]-~]*").fullmatch
 """ASCII without control characters, quote, backslash and the three that Go escapes."""
 
 

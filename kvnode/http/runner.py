@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from kvnode.acl.seen import judge
 from kvnode.errors import KvnodeError, PermissionDenied
@@ -33,7 +33,7 @@ from kvnode.store.commands import Command
 from kvnode.store.results import Refused, TxnOutcome
 from kvnode.store.store import Store
 
-_READ_HEAD = (
+_READ_HEAD: Final = (
     VARY + b"X-Consul-Index: %d\r\nX-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
     b"X-Consul-Effective-Consistency: %b\r\nX-Consul-Query-Backend: blocking-query\r\n%b"
 )

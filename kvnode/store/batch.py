@@ -59,7 +59,7 @@ from kvnode.store.steps import Steps, finish
 _COUNTED = tuple(name for name in Meta._fields if name != "applied_index")
 """What a part of a batch hands back when it is merged."""
 
-_counters = attrgetter(*_COUNTED)
+_counters: Final = attrgetter(*_COUNTED)
 
 _SUMS = ("count", "tree_tombstones", "sessions", "history_rows", "history_bytes")
 _INDEXES = ("kv_index", "tombstones_index", "session_index")
@@ -73,13 +73,13 @@ _LOOKED_AT: Final = 64
 _ALIVE_MAX: Final = 256
 """With more rows between them, deleted ones are not worth telling of."""
 
-_from_bytes = int.from_bytes
-_new = tuple.__new__
+_from_bytes: Final = int.from_bytes
+_new: Final = tuple.__new__
 """Makes a named tuple in half the time."""
-_order = Struct(">Q").pack
-_width = Struct(">I").pack
-_size = Struct("<I").pack
-_revision_head = REVISION_HEAD.pack
+_order: Final = Struct(">Q").pack
+_width: Final = Struct(">I").pack
+_size: Final = Struct("<I").pack
+_revision_head: Final = REVISION_HEAD.pack
 
 
 CarryOut = Callable[..., Steps[Any]]

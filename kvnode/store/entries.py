@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from struct import error as StructError
 from typing import Final
 
 from kvnode.errors import InvariantBroken
 from kvnode.store.all_commands import HANDLERS
 from kvnode.store.batch import Batch
+from kvnode.store.changes import Change
 from kvnode.store.commands import Command
 from kvnode.store.results import Result
 from kvnode.store.steps import Steps
@@ -61,6 +62,14 @@ def apply_entries(
         # Slots of indexes that are not applied yet: ``Store.digest_at`` does not look there.
         digests[index % kept] = batch.digest
     return None
+
+
+def tell(listeners: dict[type[Change], Callable[..., None]], changes: list[Change]) -> None:
+    """Call whoever listens to each change, see ``Store.listeners``."""
+    for change in changes:
+        listener = listeners.get(type(change))
+        if listener is not None:
+            listener(*change)
 
 
 def unstorable(index: int, command: Command, error: Exception) -> InvariantBroken:

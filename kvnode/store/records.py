@@ -254,9 +254,15 @@ def find(
     return None if record is None else decode(raw, record)
 
 
+_NO_MARK: Final = blake2b(digest_size=MARK_BYTES)
+"""To copy a hash is quicker than to begin one."""
+
+
 def mark_of(raw: bytes, body: bytes) -> bytes:
     """Return the mark of a record: 16 bytes. The raw key's length keeps key and body apart."""
-    return blake2b(_LENGTH.pack(len(raw)) + raw + body, digest_size=16).digest()
+    made = _NO_MARK.copy()
+    made.update(b"".join((_LENGTH.pack(len(raw)), raw, body)))
+    return made.digest()
 
 
 def marked(raw: bytes, body: bytes) -> bytes:

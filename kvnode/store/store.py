@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from itertools import islice
 from typing import Final, NamedTuple
@@ -28,7 +28,7 @@ from kvnode.store.changes import (
 )
 from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
-from kvnode.store.entries import UNSTORABLE, apply_entries, unstorable
+from kvnode.store.entries import UNSTORABLE, apply_entries, tell, unstorable
 from kvnode.store.kv import KvDeleteTree
 from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, extent_of, parts_of
 from kvnode.store.records import (
@@ -71,6 +71,9 @@ WRITE_AT_ONCE: Final = 2000
 
 NOTICED: Final = 10
 """So many times as many are looked through in one step for what concerns a prepared entry: 1 to 2 ms."""
+
+TOLD: Final = 8
+"""Changes that listeners are told of in one step."""
 
 LOOKED_AT_MAX: Final = 1024 * 1024
 """Bytes that are read to find out whether a tree is large."""
@@ -234,13 +237,11 @@ class Store:
             self._ring_first = 0 if first == 1 else first
         self._meta = meta
 
-    def _tell(self, changes: Iterable[Change]) -> Steps[None]:
+    def _tell(self, changes: list[Change]) -> Steps[None]:
         """Tell who listens."""
         listeners = self.listeners
-        for change in changes:
-            listener = listeners.get(type(change))
-            if listener is not None:
-                listener(*change)
+        for at in range(0, len(changes), TOLD):
+            tell(listeners, changes[at : at + TOLD])
             yield
 
     def large_part(self, command: Command, keys: int) -> Command | None:

@@ -51,7 +51,7 @@ _ENTRIES_DEPTH: Final = 3
 """The list of entries stands in a message, and that in the frame."""
 _LONG_ARRAYS: Final = b"\xdc\xdd"
 
-_packer = msgpack.Packer(autoreset=False)
+_packer: Final = msgpack.Packer(autoreset=False)
 
 
 class FrameDecoder:

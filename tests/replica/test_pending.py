@@ -97,7 +97,7 @@ def test_deadlines_say_what_is_known_by_where_the_request_is(pending) -> None:
     pending.proposed(Index(1), Term(1), logged)
     confirmed, parked = read(pending)
     pending.reads.remove(confirmed)
-    pending.await_store(Index(9), confirmed)
+    pending.await_store(Index(9), [confirmed])
     in_core, core = read(pending)
     pending.reads.remove(in_core)
     in_core.stage = IN_CORE
@@ -261,7 +261,7 @@ def test_the_end_answers_everything_wherever_it_is(pending) -> None:
     pending.take_reads(IN_CORE)
     confirmed, parked = read(pending)
     pending.reads.clear()
-    pending.await_store(Index(5), confirmed)
+    pending.await_store(Index(5), [confirmed])
     waiting = read(pending)[1]
     pending.fail_all()
     assert (in_log.effect, on_the_way.effect) == ("unknown", "unknown")
@@ -328,7 +328,7 @@ def test_a_completion_that_raises_hurts_nobody_else(pending) -> None:
 def test_reads_are_released_in_the_order_of_their_indexes(pending) -> None:
     for index in (5, 3, 4, 3):
         request = read(pending)[0]
-        pending.await_store(Index(index), request)
+        pending.await_store(Index(index), [request])
     assert len(pending.take_readable(Index(2))) == 0
     assert len(pending.take_readable(Index(4))) == 3
     assert len(pending.take_readable(Index(5))) == 1

@@ -26,6 +26,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import islice
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -75,6 +76,8 @@ WRITE_BUFFER_BYTES_MIN: Final = 64 * 1024
 
 _ROWS_AT_ONCE: Final = 1000
 """Compiled code keeps the interpreter from the event loop until it waits: so it does, for no time."""
+
+_KEY: Final = itemgetter(0)
 
 TABLE_BYTES: Final = 4 * 1024 * 1024
 """A batch of so many bytes becomes a table: it would hold the interpreter for some 50 ms."""
@@ -368,7 +371,8 @@ class RocksEngine:
         """Apply a batch; not synced."""
         try:
             writes = WriteBatch(raw_mode=True)
-            self._commit(writes, add_rows(writes, batch))
+            # In order RocksDB finds their places sooner; of equal keys the later one stays behind.
+            self._commit(writes, add_rows(writes, sorted(batch, key=_KEY)))
             self._recent.update(batch)
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error

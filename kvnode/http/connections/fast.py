@@ -15,7 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from email.utils import formatdate
-from typing import cast
+from typing import Final, cast
 
 from kvnode.errors import Overloaded
 from kvnode.http import errors, idempotency
@@ -34,23 +34,26 @@ from kvnode.http.recorder import Recorder
 from kvnode.http.routes import kv
 from kvnode.http.runner import Runner
 
-_METHODS = {b"GET": "GET", b"PUT": "PUT", b"POST": "POST", b"DELETE": "DELETE"}
-_STARTS = tuple(
+_METHODS: Final = {b"GET": "GET", b"PUT": "PUT", b"POST": "POST", b"DELETE": "DELETE"}
+_STARTS: Final = tuple(
     method + b" " + prefix for method in _METHODS for prefix in (kv.V1_PREFIX, kv.OWN_PREFIX)
 )
-_START_BYTES = max(map(len, _STARTS))
-_PREFIXES = (kv.V1_PREFIX, kv.OWN_PREFIX)
-_BUFFER_PAUSE_BYTES = 64 * 1024
+_START_BYTES: Final = max(map(len, _STARTS))
+_BUFFER_PAUSE_BYTES: Final = 64 * 1024
 """More than this, waiting behind requests in progress, stops the reading."""
-_WRITE_HIGH_BYTES = 64 * 1024
-_COPIED_BYTES_MAX = 64 * 1024
+_WRITE_HIGH_BYTES: Final = 64 * 1024
+_COPIED_BYTES_MAX: Final = 64 * 1024
 """A longer body is not put into one piece with its headers: copying 64 MiB takes longer than a turn may."""
 _SWEEP_S = 0.5
 _REFUSED_TIMEOUT_S = 5.0
 """For how long a connection above the bound may take to hear that."""
-_NEVER = float("inf")
-_SPARED = (b"GET /health", b"GET /metrics ")
+_NEVER: Final = float("inf")
+_SPARED: Final = (b"GET /health", b"GET /metrics ")
 """Who asks whether an overloaded node lives must not be told to come back later."""
+
+
+def _piece(data: bytes | bytearray, start: int, stop: int) -> bytes:
+    return data[start:stop] if isinstance(data, bytes) else bytes(data[start:stop])
 
 
 class Hub:
@@ -411,8 +414,8 @@ class Connection(asyncio.Protocol):
             return self._refuse(LONG_URL)
         if end - at > settings.header_bytes_max:
             return self._refuse(LONG_HEAD)
-        parts = bytes(data[at:line_end]).split(b" ")
-        facts = read_block(bytes(data[line_end + 2 : end + 2]))
+        parts = _piece(data, at, line_end).split(b" ")
+        facts = read_block(_piece(data, line_end + 2, end + 2))
         if facts is None or len(parts) != 3 or parts[2] != b"HTTP/1.1":
             return self._leave_to_full_shell()
         raw_method, target, _ = parts
@@ -420,7 +423,7 @@ class Connection(asyncio.Protocol):
         length = facts.length
         if (
             method is None
-            or not target.startswith(_PREFIXES)
+            or not (target.startswith(kv.V1_PREFIX) or target.startswith(kv.OWN_PREFIX))  # noqa: PIE810
             or length > settings.value_bytes_max  # refusing it takes reading on for a while
         ):
             return self._leave_to_full_shell()
@@ -432,7 +435,7 @@ class Connection(asyncio.Protocol):
             if body_at + length > size:
                 self._need = body_at - at + length
                 return self._admit_part(data, at)
-            body = bytes(data[body_at : body_at + length])
+            body = _piece(data, body_at, body_at + length)
         else:
             body = b""
         self._begin(method, target, body, facts)

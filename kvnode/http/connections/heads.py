@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.http.messages import TEXT_TYPE, Response
 
@@ -25,7 +25,7 @@ _ODD_HEADERS = frozenset(
     {b"transfer-encoding", b"expect", b"upgrade", b"idempotency-key", b"x-consul-namespace"}
 )
 _ONCE = re.compile(rb"(?im)^idempotency-key:[ \t]*([^\r\n]+)\r\n")
-_REMEMBERED_BLOCK_BYTES_MAX = 768
+_REMEMBERED_BLOCK_BYTES_MAX: Final = 768
 LINES_MAX = 1000
 """Header lines of one request; with more it is 431, in both shells."""
 SLOW = Response(408, TEXT_TYPE, b"the request did not arrive in time; nothing was stored\n")
@@ -104,4 +104,4 @@ def _read_block(block: bytes) -> Facts | None:
     return Facts(int(length or 0), close, secret=token or bearer) if hosts == 1 else None
 
 
-_read_remembered = lru_cache(maxsize=512)(_read_block)
+_read_remembered: Final = lru_cache(maxsize=512)(_read_block)

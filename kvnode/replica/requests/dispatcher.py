@@ -32,12 +32,12 @@ from kvnode.store.registry import Deregister, Register, UpdateCheck
 from kvnode.store.results import Result
 from kvnode.store.txn import Txn
 
-_CHECKED = (
+_CHECKED: Final = (
     frozenset({KvLock, Txn, KvPut, Idempotent, KvDeleteTree, KvCopy, SessionDestroy, Deregister})
     | MAY_BE_NEW
 )
 """Commands that may lock keys or change many, and those that a member may be too old for."""
-_REPORTS = frozenset({UpdateCheck, Register, Txn, Idempotent})
+_REPORTS: Final = frozenset({UpdateCheck, Register, Txn, Idempotent})
 """Commands that may restart the clock of a check."""
 STRAGGLER_RATIO: Final = 4
 """At least so many times as many writes are under way as there are stragglers."""
@@ -46,7 +46,7 @@ WAITED_FOR_MAX: Final = 256
 _FEW: Final = 3
 """So many requests do not wait for others."""
 _GATHERING_TURNS_MAX: Final = 4
-_LINEARIZABLE = ReadView(known_leader=True, last_contact_ms=0)
+_LINEARIZABLE: Final = ReadView(known_leader=True, last_contact_ms=0)
 
 
 class _Arrivals:
@@ -155,10 +155,10 @@ class Dispatcher:
         raft = self._node.raft
         has_lease = self._has_lease()
         for read in reads:
-            if has_lease and read.by_lease:
-                self._pending.await_store(raft.log.commit_index, read)
-            else:
+            if not (has_lease and read.by_lease):
                 raft.read_index(read)
+        if has_lease:
+            self._pending.await_store(raft.log.commit_index, [r for r in reads if r.by_lease])
 
     def _propose_deletion(self) -> None:
         try:
@@ -309,6 +309,7 @@ class Dispatcher:
 
     def reads_confirmed(self, index: Index, reads: list[object]) -> None:
         """A majority has confirmed that this node leads: the reads may see the store as of ``index``."""
+        own: list[ReadRequest] = []
         for read in reads:
             assert isinstance(read, ReadRequest)
             if read.local_only:
@@ -316,7 +317,8 @@ class Dispatcher:
                 # The round may not have gone to who asks, and it waits until it knows this commit index.
                 self._node.raft.spread_commit()
             else:
-                self._pending.await_store(index, read)
+                own.append(read)
+        self._pending.await_store(index, own)
 
     def reads_failed(self, reads: list[object]) -> None:
         """This node does not lead any more: ask the next leader, until the deadline. A peer asks it by itself

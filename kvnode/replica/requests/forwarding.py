@@ -285,8 +285,7 @@ class Forwarder:
             if error is not None or type(index) is not int or index < 0:
                 self._pending.put_back(reads)
                 return
-            for read in reads:
-                self._pending.await_store(Index(index), read)
+            self._pending.await_store(Index(index), reads)
             self._on_progress()
 
         timeout = self._settings.read_index_timeout_s

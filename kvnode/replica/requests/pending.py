@@ -27,7 +27,7 @@ from kvnode.store.idempotency import Idempotent
 from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.txn import Txn
 
-REQUEST_OVERHEAD = 256
+REQUEST_OVERHEAD: Final = 256
 """Bytes counted per request besides its data."""
 OPERATION_BYTES: Final = 4096
 """One operation of a transaction takes as long as so many bytes of a value."""
@@ -141,7 +141,7 @@ class PendingRequests:
         self._has_local_only = False
         """The queues may hold a request that is ``local_only``; spares looking through them at each turn."""
         self._proposed: dict[Index, tuple[Term, WriteRequest]] = {}
-        self._awaiting_store: list[tuple[Index, int, ReadRequest]] = []
+        self._awaiting_store: list[tuple[Index, int, list[ReadRequest]]] = []
         self._awaiting_count = 0
         self._earliest = float("inf")
         """No deadline is before it, so that a sweep looks at nothing most of the time."""
@@ -325,19 +325,20 @@ class PendingRequests:
 
     # -- reads that wait for the store --------------------------------------------------------------
 
-    def await_store(self, index: Index, request: ReadRequest) -> None:
-        """Hold a confirmed read until ``index`` is applied here."""
-        if request not in self._open:
-            return
-        request.stage = AWAITS_STORE
-        self._awaiting_count += 1
-        heapq.heappush(self._awaiting_store, (index, self._awaiting_count, request))
+    def await_store(self, index: Index, reads: list[ReadRequest]) -> None:
+        """Hold confirmed reads until ``index`` is applied here."""
+        reads = [read for read in reads if read in self._open]
+        if reads:
+            for read in reads:
+                read.stage = AWAITS_STORE
+            self._awaiting_count += 1
+            heapq.heappush(self._awaiting_store, (index, self._awaiting_count, reads))
 
     def take_readable(self, applied_index: Index) -> list[ReadRequest]:
         """Take out the reads whose index is applied: they may look at the store now."""
-        ready = []
+        ready: list[ReadRequest] = []
         while self._awaiting_store and self._awaiting_store[0][0] <= applied_index:
-            ready.append(heapq.heappop(self._awaiting_store)[2])
+            ready += heapq.heappop(self._awaiting_store)[2]
         return ready
 
     # -- time and the end -----------------------------------------------------------------------------
@@ -364,7 +365,9 @@ class PendingRequests:
         self._keep(lambda request: request not in gone)
         for index in [i for i, (_, request) in self._proposed.items() if request in gone]:
             del self._proposed[index]
-        self._awaiting_store = [item for item in self._awaiting_store if item[2] not in gone]
+        for _, _, reads in self._awaiting_store:
+            reads[:] = [read for read in reads if read not in gone]
+        self._awaiting_store = [item for item in self._awaiting_store if item[2]]
         heapq.heapify(self._awaiting_store)
         for request in late:
             if has_leader and request in long:
