@@ -61,7 +61,7 @@ class EngineSnapshot(Protocol):
     """A consistent, read-only view of one moment. Must be closed; keep it short-lived."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value, or None. Ends a scan that is under way."""
+        """Return the value, or None."""
         ...
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:

@@ -273,7 +273,7 @@ class PreparedCommand(PreparedEntry):
     def __init__(self, engine: Engine, meta: Meta, command: Command, at: int) -> None:
         """See ``PreparedEntry``."""
         super().__init__(engine, meta, command, at)
-        self._read = _Read(self._snapshot)
+        self._read = _Read(self._snapshot, engine)
         self._changed: set[bytes] = set()
         """Raw keys that were written since."""
         self._result = Result(None, at)
@@ -290,6 +290,7 @@ class PreparedCommand(PreparedEntry):
     def notice(self, overlay: Collection[bytes]) -> bool:
         """Keep which rows were written."""
         self._changed.update(overlay)
+        self._read.changed_tables.update([raw[0] for raw in overlay])
         return len(self._changed) <= WRITTEN_MAX
 
     def _fits(self, batch: Batch) -> bool:
@@ -332,10 +333,13 @@ class _Without:
 class _Read:
     """A snapshot that keeps what was read from it."""
 
-    __slots__ = ("_ranges", "_rows", "_snapshot")
+    __slots__ = ("_engine", "_ranges", "_rows", "_snapshot", "changed_tables")
 
-    def __init__(self, snapshot: EngineSnapshot) -> None:
+    def __init__(self, snapshot: EngineSnapshot, engine: Engine) -> None:
         self._snapshot = snapshot
+        self._engine = engine
+        self.changed_tables: set[int] = set()
+        """Others are scanned in the engine itself: that walks over no deleted rows behind the range."""
         self._rows: set[bytes] = set()
         self._ranges: list[tuple[bytes, bytes]] = []
 
@@ -345,7 +349,11 @@ class _Read:
 
     def scan(self, start: bytes, stop: bytes) -> Rows:
         self._ranges.append((start, stop))
-        return in_parts(self._snapshot.scan, start, stop)
+        return in_parts(self._scan_part, start, stop)
+
+    def _scan_part(self, start: bytes, stop: bytes) -> Rows:
+        source = self._snapshot if start[0] in self.changed_tables else self._engine
+        return source.scan(start, stop)
 
     def has_any(self, changed: set[bytes]) -> bool:
         """Whether any of these rows was read, or looked for."""

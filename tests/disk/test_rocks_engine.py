@@ -477,7 +477,9 @@ def test_no_read_walks_over_a_deleted_tree(tmp_path: Path, monkeypatch: pytest.M
     store.engine.write([(b"e%04d" % number, None) for number in range(3000)])
     with contextlib.closing(store.view()) as view:
         view._snapshot._iterator = store.engine._db.iter(impatient())
-        assert (list(view.rows(b"d")), view.get(b"d1")) == ([], None)
+        assert list(view.rows(b"d")) == []
+        store.engine.write([(b"d1", b"later")])
+        assert view.get(b"d1") is None
     store.close()
 
 

@@ -9,7 +9,7 @@ live inside generators that end with the call that needed them, and ``close`` re
 that are still open.
 
 What ``rocksdict`` 0.3.29 does not do, found by the contract test and worked around here: iterators of its
-``Snapshot`` see later writes, so our snapshot is an iterator, which does keep its moment;
+``Snapshot`` see later writes, so ours scans with a plain iterator, which does keep its moment;
 ``set_iterate_lower_bound`` sets the upper bound; ``Rdict.items`` takes an unreadable block for the end
 of the data. Measurements: ``kvnode/store/DESIGN.md``.
 
@@ -192,62 +192,53 @@ def _empty() -> Rows:
     yield from ()
 
 
+def _open(held: Any) -> Any:
+    if held is None:
+        raise InvariantBroken("a closed snapshot was read")
+    return held
+
+
 class RocksSnapshot:
     """A consistent view of one moment; may be read in another thread.
 
-    It is one RocksDB iterator, so one scan at a time: opening another moves the first one. That iterator has
+    Scans use one RocksDB iterator, so one at a time: opening another moves the first one. That iterator has
     no upper bound: each step goes on to the next row that is alive, over any number of deleted ones, 0.3 µs
-    each. So the engine itself is read for as long as nothing was written to it; most views end before.
+    each. So the engine itself is scanned for as long as nothing was written to it; most views end before.
     """
 
-    __slots__ = ("_engine", "_iterator", "_writes")
+    __slots__ = ("_engine", "_iterator", "_rows", "_writes")
 
-    def __init__(self, engine: RocksEngine, iterator: Any) -> None:
-        """Wrap an iterator that has just been made."""
+    def __init__(self, engine: RocksEngine, database: Any) -> None:
+        """Keep the present moment of an engine, whose RocksDB is ``database``."""
         self._engine = engine
-        self._iterator = iterator
+        self._iterator: Any = database.iter()
+        self._rows: Any = database.snapshot()
         self._writes = engine.writes
 
-    def _open(self) -> Any:
-        if self._iterator is None:
-            raise InvariantBroken("a closed snapshot was read")
-        return self._iterator
-
-    @property
-    def _is_present(self) -> bool:
-        """Whether no write has begun since. Another thread has to ask again after it has read."""
-        return self._engine.writes == self._writes
-
     def get(self, key: bytes) -> bytes | None:
-        """Return the value, or None, see ``EngineSnapshot``; as fast as the engine's own."""
-        iterator = self._open()
-        if self._is_present:
-            found = self._engine.read(key)
-            if self._is_present:
-                return found
+        """Return the value, or None, see ``EngineSnapshot``."""
+        rows = _open(self._rows)
         try:
-            iterator.seek(key)
-            if iterator.valid():
-                value: bytes | None = iterator.value() if iterator.key() == key else None
-                return value
-            iterator.status()  # an unreadable block ends it, too
+            value: bytes = rows[key]
         except Exception as error:
+            if str(error) == "key not found":
+                return None
             raise self._engine.failed(error, "the state engine could not be read") from error
-        return None
+        return value
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         """Yield ``[start, stop)``, see ``EngineSnapshot``."""
-        iterator = self._open()
-        if self._is_present:
-            rows = self._engine.scan(start, stop, reverse=reverse)
-            if self._is_present:
+        engine, iterator = self._engine, _open(self._iterator)
+        if engine.writes == self._writes:
+            rows = engine.scan(start, stop, reverse=reverse)
+            if engine.writes == self._writes:  # this may be another thread than the one that writes
                 return rows
-        return self._engine.walk(iterator, start, OWN if stop is None else stop, reverse=reverse)
+        return engine.walk(iterator, start, OWN if stop is None else stop, reverse=reverse)
 
     def close(self) -> None:
         """Release the view."""
         if self._iterator is not None:
-            self._iterator = None
+            self._iterator = self._rows = None
             self._engine.snapshots.discard(self)
 
 
@@ -332,16 +323,11 @@ class RocksEngine:
         recent = self._recent.get(key)
         if recent is not None:
             return recent
-        value = self.read(key)
-        self._recent.add(key, value)
-        return value
-
-    def read(self, key: bytes) -> bytes | None:
-        """The same from RocksDB itself, in any thread."""
         try:
             value: bytes | None = self._db.get(key)
         except Exception as error:
             raise self.failed(error, "the state engine could not be read") from error
+        self._recent.add(key, value)
         return value
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
@@ -520,7 +506,7 @@ class RocksEngine:
     def snapshot(self) -> RocksSnapshot:
         """Open a consistent view of this moment."""
         try:
-            snapshot = RocksSnapshot(self, self._db.iter())
+            snapshot = RocksSnapshot(self, self._db)
         except Exception as error:
             raise self.failed(error, "the state engine could not be read") from error
         self.snapshots.add(snapshot)
