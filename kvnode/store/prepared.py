@@ -205,12 +205,12 @@ class PreparedTree(PreparedEntry):
             yield from written.make_room(self.at, *self._range)
             written.read_from(self._engine)
         # Not in one dictionary: for a million keys it would grow in steps of 0.1 s.
-        aside: list[Write] = []
+        aside: list[dict[bytes, bytes | None]] = []
         with closing(self._snapshot.scan(*self._range)) as rows:
             while (yield from delete_rows(written, self.at, self._measured(rows))):
-                aside += written.overlay.items()
-                written.overlay.clear()
-        return drained(aside) if aside else None
+                aside.append(written.overlay)
+                written.overlay = {}
+        return (row for part in drained(aside) for row in part.items()) if aside else None
 
     def _measured(self, rows: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
         for row in islice(rows, _ROWS_AT_ONCE):
