@@ -4,7 +4,8 @@
 
 For each number of keys three fresh nodes are filled and measured: processor time of an ordinary put and get,
 memory, a restart, and every kind of request whose work grows with the data or with the clients. During each,
-another process asks all nodes for their health, writes and reads, and notes the slowest answer of each kind.
+another process asks all nodes for their health, writes and reads, and notes the slowest answer of each kind,
+and the slowest sync of the disk itself.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import argparse
 import asyncio
 import json
 import multiprocessing
+import os
 import re
 import subprocess
 import sys
@@ -26,6 +28,7 @@ from http.client import HTTPConnection
 from multiprocessing.connection import Connection
 from pathlib import Path
 from random import Random
+from threading import Thread
 from typing import Any
 
 if __name__ == "__main__":  # run as a file: the package is found from the repository's root
@@ -56,10 +59,18 @@ _ROUNDS = 4
 """Of both, from which the cost of one is taken, after one that is not counted: the first reads of a large
 state load it into the cache."""
 _PAUSE_S = 0.02
+_AFTER_S = 1.0
 _TIMEOUT_S = 600.0
 _READY_S = 120.0
 _CALM = 0.1
 """Of a core, for all nodes: what they take when nobody asks, and the engine has sorted what was written."""
+
+
+class LargeKvnode(ManyKvnode):
+    """Takes back an archive of a million values of a kilobyte."""
+
+    def _argv(self, node: int) -> Sequence[str]:
+        return [*super()._argv(node), f"--upload-bytes-max={4 << 30}"]
 
 
 @dataclass(slots=True)
@@ -76,11 +87,23 @@ class Step:
 # --- the others: a process of its own, so that its answers do not wait for this one ----------------------
 
 
-def ask_for_ever(urls: Sequence[str], pipe: Connection) -> None:
+def sync_for_ever(path: Path, slowest: dict[str, float]) -> None:
+    """Note the slowest sync of a file beside the nodes' own: no write can be quicker than the disk."""
+    with path.open("wb", buffering=0) as file:
+        while True:
+            began = time.monotonic()
+            os.pwrite(file.fileno(), os.urandom(4096), 0)
+            os.fdatasync(file.fileno())
+            slowest["sync"] = max(slowest.get("sync", 0.0), time.monotonic() - began)
+            time.sleep(_PAUSE_S)
+
+
+def ask_for_ever(urls: Sequence[str], directory: Path, pipe: Connection) -> None:
     """Ask each node for its health, for a write and for a read in turn, until told to report."""
     slowest: dict[str, float] = {}
     failed = 0
     number = 0
+    Thread(target=sync_for_ever, args=(directory / "synced", slowest), daemon=True).start()
     pipe.send(None)
     while not pipe.poll(_PAUSE_S):
         number += 1
@@ -96,18 +119,20 @@ def ask_for_ever(urls: Sequence[str], pipe: Connection) -> None:
             except OSError:
                 failed += 1
             slowest[kind] = max(slowest.get(kind, 0.0), time.monotonic() - began)
-    pipe.send((slowest, failed))
+    pipe.send((dict(slowest), failed))
 
 
 @contextmanager
 def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None]:
-    """Time what runs inside, with others at work beside it."""
+    """Time what runs inside, with others at work beside it, and for a while after: nodes clean up then."""
     step = Step(name)
     urls = [cluster.url(node) for node in range(NODES)]
     call("PUT", f"{urls[0]}/v1/kv/others/0", b"x")
     ours, theirs = multiprocessing.Pipe()
     context = multiprocessing.get_context("spawn")
-    others = context.Process(target=ask_for_ever, args=(urls, theirs), daemon=True)
+    others = context.Process(
+        target=ask_for_ever, args=(urls, cluster.directory, theirs), daemon=True
+    )
     others.start()
     ours.recv()
     term = term_of(cluster)
@@ -115,6 +140,7 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     try:
         yield
         step.took_s = round(time.monotonic() - began, 3)
+        time.sleep(_AFTER_S)
     finally:
         ours.send(None)
         slowest, step.failed = ours.recv()
@@ -366,7 +392,6 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
     with observed(cluster, "delete all keys", steps):
         curl("--request", "DELETE", f"{url}/v1/kv/big/?recurse")
         call("GET", f"{url}/v1/kv/big/?keys&limit=1")
-        until_calm(cluster)  # their history is trimmed
     load(port, transactions(keys, size), "Results", timeout_s=_TIMEOUT_S)
     until_calm(cluster)
     with observed(cluster, "replace them in a transaction", steps):
@@ -398,13 +423,13 @@ def show(found: Sequence[dict[str, Any]]) -> str:
         lines.append(f"| {each['keys']:,} | " + " | ".join(map(str, row)) + " |")
     lines += [
         "",
-        "| keys | during | took s | slowest health ms | write ms | read ms | failed | elections |",
-        "|---:|---|---:|---:|---:|---:|---:|---:|",
+        "| keys | during | took s | slowest health ms | write ms | read ms | sync ms | failed | elections |",
+        "|---:|---|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for each in found:
         for step in each["steps"]:
             slowest = " | ".join(
-                str(step["slowest_ms"].get(kind, "-")) for kind in ("live", "write", "read")
+                str(step["slowest_ms"].get(kind, "-")) for kind in ("live", "write", "read", "sync")
             )
             lines.append(
                 f"| {each['keys']:,} | {step['name']} | {step['took_s']} | {slowest} "
@@ -433,7 +458,7 @@ def main(argv: Sequence[str]) -> int:
     for keys in options.keys:
         say(f"{keys:,} keys")
         try:
-            with running(ManyKvnode, options.data_dir) as cluster:
+            with running(LargeKvnode, options.data_dir) as cluster:
                 found.append(measure(cluster, keys, options))
         except (HarnessError, OSError) as error:
             say(f"FAILED {error}")
