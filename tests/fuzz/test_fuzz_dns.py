@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import struct
 from functools import cache
@@ -27,6 +28,11 @@ def server() -> DnsServer:
     return DnsServer(replica, DnsSettings(), lambda: replica.store)
 
 
+async def ask(message: bytes, *, is_tcp: bool) -> bytes | None:
+    answer = server().answer(message, is_tcp=is_tcp)
+    return answer if answer is None or isinstance(answer, bytes) else await answer
+
+
 def message_case(rng: random.Random) -> None:
     extra = rng.randrange(2)
     kind = rng.choice((1, 2, 6, 12, 16, 28, 33, 255))
@@ -34,13 +40,9 @@ def message_case(rng: random.Random) -> None:
     whole = struct.pack("!6H", rng.randrange(65536), 0x100, 1, 0, 0, extra) + question + OPT * extra
     message = mutate(rng, whole) if rng.random() < 0.9 else whole
     is_tcp = rng.random() < 0.2
-    answer = server().answer(message, is_tcp=is_tcp)
+    answer = asyncio.run(ask(message, is_tcp=is_tcp))
     if answer is None:
         return
-    if not isinstance(answer, bytes):  # it would ask others, and there are none
-        with pytest.raises(StopIteration) as stopped:
-            answer.send(None)
-        answer = stopped.value.value
     assert answer[:2] == message[:2]
     assert len(answer) <= (65535 if is_tcp else 4096 + 64)
     assert answer[2] & 0x80

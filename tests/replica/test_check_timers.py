@@ -10,7 +10,7 @@ from kvnode.store.kv import KvSet
 from kvnode.store.registry import Register, UpdateCheck
 from kvnode.store.registry_records import Check, CheckDefinition, Node
 from kvnode.store.results import Result
-from kvnode.store.store import Store
+from kvnode.store.store import TOLD, Store
 from tests.replica.leading import LeadingClock
 from tests.store.memory import MemoryEngine
 
@@ -37,16 +37,18 @@ def test_a_report_counts_although_the_store_has_not_told_of_it_yet() -> None:
     now += 0.9
     clock.tick()
     report = UpdateCheck("n", "c", "ttl", "passing", "")
-    timers.appended(report, 4)
-    steps = store.applying([(2, KvSet(b"a", b"")), (3, KvSet(b"b", b"")), (4, report)])
-    while store.applied_index < 4:
+    before = [(index, KvSet(b"%d" % index, b"")) for index in range(2, 2 + 2 * TOLD)]
+    at = len(before) + 2
+    timers.appended(report, at)
+    steps = store.applying([*before, (at, report)])
+    while store.applied_index < at:
         next(steps)
     now += 0.2
     clock.tick()
     assert proposed == []
     for _ in steps:
         pass
-    told = 4
+    told = at
     now += 0.9
     clock.tick()
     assert proposed == []
