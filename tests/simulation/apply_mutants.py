@@ -61,7 +61,7 @@ APPLY_MUTANTS: tuple[Mutant, ...] = (
         "a large batch takes effect in two parts",
         "RC-6",
         "cluster",
-        20,
+        70,
         replacing(MemoryEngine, "writing", _shows_half),
     ),
     Mutant(
@@ -83,7 +83,7 @@ APPLY_MUTANTS: tuple[Mutant, ...] = (
         "a slice without a bound",
         "RC-69",
         "cluster",
-        5,
+        12,
         replacing(Applier, "resume", _all_at_once),
         undisturbed=True,
     ),

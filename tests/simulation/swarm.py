@@ -236,6 +236,6 @@ def undisturbed(seed: int) -> Swarm:
         workloads={LongCommands.name: 5.0},
         apply_steps_max=50,
         write_at_once=100,
-        prepared_keys_min=100,
+        prepared_keys_min=100 if seed % 2 else 10**9,  # else all work is done in its place
         record_s=0.0004,
     )

@@ -73,10 +73,12 @@ class LongCommands(Workload):
             session, ttl_ns = holder if prefix == LOCKED else "", 10**9 if prefix == TIMED else 0
             names = [prefix + b"%04d" % number for number in range(KEYS[prefix])]
             rows += [key_row(name, session=session, ttl_ns=ttl_ns) for name in names]
-        replaced = (TxnOp(Verb.DELETE_TREE, DELETED), TxnOp(Verb.SET, DELETED + b"0007", b"new"))
+        tree, key = TxnOp(Verb.DELETE_TREE, DELETED), TxnOp(Verb.SET, DELETED + b"0007", b"new")
+        # The last one is not prepared: all of its work is done in its place.
+        deletions = (KvDeleteTree(DELETED), Txn((tree, key), 0), Txn((key, tree), 0))
         work: list[Command] = [
             SessionDestroy(holder),
-            KvDeleteTree(DELETED) if (self._restores + self.bench.seed) % 2 else Txn(replaced, 0),
+            deletions[(self._restores + self.bench.seed) % len(deletions)],
             KvCopy(COPIED, b"copy/", True, False, True, None, 10**6, 10**9, 100),
         ]
         rng.shuffle(work)
