@@ -41,8 +41,6 @@ _SLACK: Final = 256 * 1024
 """More than the history of an empty key takes, however long its name is."""
 _KEYS_PER_SERVICE: Final = 4
 """To remove a service with a check takes as long as to release so many keys."""
-
-
 _TREES_MAX: Final = 8
 """Of one transaction, looked at to find a large one."""
 _ROWS_AT_ONCE: Final = 256

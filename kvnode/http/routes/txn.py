@@ -65,7 +65,11 @@ class TxnRoute:
     def routes(self) -> tuple[Route, ...]:
         """Declare it."""
         parameters = (*READING, IDEMPOTENCY_KEY)
-        return (Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, needs=by_data),)
+        summary = (
+            "Do several operations in one step: all of them, or none"  # compiled, ``run`` has none
+        )
+        route = Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, summary=summary)
+        return (route._replace(needs=by_data),)
 
     def run(self, request: Request) -> Read | Write:
         """Do several operations in one step: all of them, or none."""
@@ -285,9 +289,10 @@ class _Evaluation:
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
         """See ``lists.Question``; a transaction has a bound of its own."""
         body = Body(sys.maxsize, ARRAY, "")
-        return body, (0 for _ in self._steps(view, body))
+        return body, self._steps(view, body)
 
     def _steps(self, view: View, body: Body) -> Steps[None]:
+        """Its answer has no index, so it does not matter what the steps yield."""
         outcome = yield from view.evaluating(self._telling.command)
         body.layout = self._telling.layout(outcome, self._tail)
         for result in _results(outcome, self._telling.datacenter):
