@@ -206,4 +206,4 @@ async def test_same_answers_as_consul(
         mine = seen(answered)
         if mine != theirs and not wanted_difference(theirs, mine):
             differing.append((is_tcp, message, theirs, mine))
-    assert not differing[:5], seed
+    assert not differing, "\n".join([f"seed {seed}", *map(str, differing[:5])])

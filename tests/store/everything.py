@@ -21,11 +21,11 @@ PREFIXES = [b"", b"a/", b"a/b/", b"b/", b"c"]
 NODES = ["n1", "N2"]
 
 
-def entries(seed: int, count: int) -> list[tuple[int, Command | None]]:
-    """Return a log from index 1 on."""
+def entries(seed: int, count: int, level: int = 0) -> list[tuple[int, Command | None]]:
+    """Return a log from index 1 on, at a feature level."""
     rng = random.Random(seed)
     first: list[Command | None] = [TrimHistory(0, True, rng.choice((300, 3000, 1 << 20)))]
-    first += [RaiseLevel(seed // 2 % 2)]
+    first += [RaiseLevel(level)] if level else []
     first += [Register(name, Node("", name, "10.0.0.1")) for name in NODES]
     drawn = [_draw(rng, index) for index in range(len(first) + 1, count + 1)]
     return list(enumerate(first + drawn, 1))

@@ -60,7 +60,7 @@ def test_whatever_the_pauses_the_engine_holds_the_same_bytes(
 ) -> None:
     """And until it takes effect, in one step, a reader sees the state before."""
     monkeypatch.setattr(history, "FORGOTTEN_MAX", 5)
-    log = entries(seed, 250)
+    log = entries(seed, 250, level=seed // 2 % 2)
     expected, expected_heard, expected_results = at_once(log, random.Random(seed))
     monkeypatch.setattr(store_module, "WRITE_AT_ONCE", seed % 3 * 10)
     monkeypatch.setattr(kv, "FORESEEN", seed % 2 * 300_000)
