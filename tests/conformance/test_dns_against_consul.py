@@ -175,7 +175,8 @@ OPTIONS: dict[str, dict[str, Any]] = {
 
 @pytest.fixture(params=OPTIONS)
 def consul_settings(request: pytest.FixtureRequest) -> dict[str, Any]:
-    return OPTIONS[request.param]
+    # Consul also finds a node by the beginning of its id, and a random one may begin with "db".
+    return OPTIONS[request.param] | {"node_id": "ffffffff-1111-4111-8111-111111111111"}
 
 
 async def test_same_answers_as_consul(
