@@ -14,7 +14,7 @@ from kvnode.store.control import RaiseLevel
 from kvnode.store.kv import KvDelete
 from kvnode.store.restore import RestoreFinish, RestorePiece
 from kvnode.store.snapshot import encode_rows
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Answers, Cluster, Machine, patches_classes
 
 AFTER_S = 30.0
 RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -208,6 +208,7 @@ def deletes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("deletes_are_new")
+@patches_classes
 def test_a_new_field_waits_for_its_level_and_then_works() -> None:
     found = cluster(1, 1, 0)
     leader, follower, old = found.machines
