@@ -30,7 +30,14 @@ from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
 from kvnode.store.entries import UNSTORABLE, apply_entries, tell, unstorable
 from kvnode.store.kv import KvDeleteTree
-from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, extent_of, parts_of
+from kvnode.store.prepared import (
+    MAY_BE_LARGE,
+    PreparedCommand,
+    PreparedEntry,
+    PreparedTree,
+    extent_of,
+    parts_of,
+)
 from kvnode.store.records import (
     DELAY_ORDER,
     DELAYS,
@@ -248,6 +255,8 @@ class Store:
         """Return what is worth preparing of a command: it deletes or releases so many keys, or more than
         ``LOOKED_AT_MAX`` bytes of them.
         """
+        if type(command) not in MAY_BE_LARGE:
+            return None
         return next((part for part in parts_of(command) if self._is_large(part, keys)), None)
 
     def _is_large(self, command: Command, keys: int) -> bool:

@@ -288,6 +288,25 @@ def test_what_a_tick_appends_does_not_pass_the_chosen_place(used: list[bool]) ->
     alike(cluster)
 
 
+@pytest.mark.parametrize("then", ["is ready", "hangs"])
+def test_the_leader_waits_for_a_follower_that_prepares_slowly(then: str) -> None:
+    """Reads through it would wait from the entry on. It does not wait for long."""
+    cluster, leader = filled(level=1)
+    slow = cluster.machines[2]
+    slow.worker.queue.hold = True
+    answers = leader.ask(KvDeleteTree(b"big/"))
+    cluster.run(0.5)
+    assert leader.replica.store.prepared.is_ready
+    assert not answers.calls
+    written, read = leader.write(b"other"), slow.read()
+    cluster.until(lambda: written.calls and read.calls)
+    assert (written.error, read.error, answers.calls) == (None, None, 0)
+    if then == "is ready":
+        release(slow)
+    cluster.run(1.0 if then == "hangs" else 0.2)
+    assert answers.value.value is True
+
+
 def test_a_slow_follower_uses_what_it_has_prepared() -> None:
     """The next deletion is announced while it has yet to apply the one before."""
     cluster, leader = filled(level=1)

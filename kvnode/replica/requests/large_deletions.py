@@ -2,15 +2,16 @@
 
 Such a deletion can be prepared while other entries are applied, by who knows at which index it will come
 (``kvnode.store.prepared``). So the leader chooses a place ahead of the log's end. Others' writes go on, and
-fill the log up to there; what is missing when all is ready is filled with empty entries. Whatever goes wrong,
-the deletion is proposed as any other write. A transaction that deletes a large tree goes the same way, and so
-does a copy or a move of one.
+fill the log up to there; what is missing when every voter is ready is filled with empty entries. (One that
+is not would answer no read until it is.) Whatever goes wrong, the deletion is proposed as any other write. A
+transaction that deletes a large tree goes the same way, and so does a copy or a move of one.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from kvnode.errors import KvnodeError, NotLeader
@@ -42,8 +43,7 @@ FILLED_PER_KEY: Final = 4
 """With more empty entries for each key of a tree it costs less to delete it unprepared."""
 NEAR: Final = 16
 """Entries that may come from elsewhere than the queue."""
-
-ASK_S: Final = 2.0
+SLOWER_S: Final = 1.0
 
 
 class LargeDeletions:
@@ -68,6 +68,9 @@ class LargeDeletions:
         """Where the one before it was appended. Another leader may have cut it off."""
         self._until = 0.0
         """When the first one is proposed at the latest."""
+        self._began = self._others_until = 0.0
+        self._preparing: set[NodeId] = set()
+        """Voters that were asked to prepare it, and have not answered."""
         self._due: WriteRequest | None = None
         self._seen = (0.0, Index(0))
         """When the log was looked at, and how long it was."""
@@ -131,6 +134,8 @@ class LargeDeletions:
                 ahead = AHEAD_MIN + round(rate * _S_PER_KEY * node.store.count())
                 self._at = Index(log.last_index + 1 + min(ahead, AHEAD_MAX))
                 self._until = now + (waiting[0].deadline - now) / 2
+                self._began = self._others_until = now
+                self._preparing = set()
                 part = self._large_part(waiting[0])
                 if part is not None:  # else it has shrunk, and is proposed in the next turn
                     self._prepare(part)
@@ -138,7 +143,7 @@ class LargeDeletions:
             return []
         missing = self._at - 1 - log.last_index
         queued = len(pending.writes) + len(pending.long_writes)
-        if self._preparer.is_working(self._at) and missing > queued + NEAR and now < self._until:
+        if self._is_being_prepared(now) and missing > queued + NEAR and now < self._until:
             return []
         if self._is_worth_filling(missing):
             if missing > FILLED_AT_ONCE + queued + NEAR:
@@ -150,6 +155,13 @@ class LargeDeletions:
         self._last = Index(log.last_index + 1)
         self._due = waiting.popleft()
         return [self._due]
+
+    def _is_being_prepared(self, now: float) -> bool:
+        """Here, or by another voter. That may take twice as long, and ``SLOWER_S``: else it is in trouble."""
+        if self._preparer.is_working(self._at):
+            self._others_until = now + (now - self._began) + SLOWER_S
+            return True
+        return now < self._others_until and any(map(self._node.raft.is_reachable, self._preparing))
 
     def _is_worth_filling(self, missing: int) -> bool:
         """Whether something is prepared for the chosen place, and saves more than the way there costs."""
@@ -175,8 +187,18 @@ class LargeDeletions:
         for peer in sorted(raft.reachable() - {raft.id}):
             hello = self._hello_of(peer)
             if hello is not None and hello.level >= LEVELS[method]:
-                payload = (what, at, raft.term)
-                node.transport.request(peer, method, payload, ASK_S, _ignore)
+                if peer in raft.membership.voters:
+                    self._preparing.add(peer)
+                done = partial(self._answered, self._preparing, peer)
+                wait_s = node.settings.deletion_wait_s
+                node.transport.request(peer, method, (what, at, raft.term), wait_s, done)
+
+    def _answered(
+        self, preparing: set[NodeId], peer: NodeId, _value: None, _error: KvnodeError | None
+    ) -> None:
+        """Also after an error: who does not hear of it needs longer to apply it."""
+        preparing.discard(peer)
+        self._node.wake()
 
     def give_back(self) -> None:
         """This node takes no writes into its log: they are as if they had just come."""
@@ -189,10 +211,6 @@ class LargeDeletions:
                 leader = None if self._node.is_leader else self._node.raft.leader_id
                 self._pending.finish(request, None, NotLeader(leader))
         self._pending.put_back([request for request in kept if not request.local_only])
-
-
-def _ignore(_value: None, _error: KvnodeError | None) -> None:
-    """Who does not hear of it needs longer to apply it."""
 
 
 def may_be_large(request: WriteRequest) -> bool:

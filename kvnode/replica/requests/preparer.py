@@ -31,6 +31,8 @@ class Preparer:
         self._term = Term(0)
         """In which the newest was ordered: another leader has other plans."""
         self._at_worker: PreparedEntry | None = None
+        self._asked: tuple[Index, Done[Any]] | None = None
+        """The leader waits for an answer until this entry is prepared."""
 
     def prepare(self, command: Command, at: Index) -> None:
         """Prepare the entry ``at``, as soon as nothing is being applied."""
@@ -39,10 +41,11 @@ class Preparer:
         self._node.wake()
 
     def serve_prepare(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """The leader says which tree it is going to delete, and where."""
+        """The leader says which tree it is going to delete, and where. Answered once that is prepared."""
         if self._is_plan(sender, payload):
-            self.prepare(KvDeleteTree(payload[0]), Index(payload[1]))
-        done(None, None)
+            self._prepare_asked(KvDeleteTree(payload[0]), Index(payload[1]), done)
+        else:
+            done(None, None)
 
     def serve_prepare_command(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
         """The leader says which other large command it is going to propose, and where."""
@@ -53,8 +56,19 @@ class Preparer:
                 done(None, error)
                 return
             if extent_of(command) is not None:
-                self.prepare(command, Index(payload[1]))
+                self._prepare_asked(command, Index(payload[1]), done)
+                return
         done(None, None)
+
+    def _prepare_asked(self, command: Command, at: Index, done: Done[Any]) -> None:
+        self._answer()
+        self.prepare(command, at)
+        self._asked = at, done
+
+    def _answer(self) -> None:
+        asked, self._asked = self._asked, None
+        if asked is not None:
+            asked[1](None, None)
 
     def _is_plan(self, sender: Hello, payload: Any) -> bool:
         """Whether this comes from the present leader: what it is about, an index and a term."""
@@ -79,6 +93,8 @@ class Preparer:
             MustStop: As ``Store.apply_batch``.
         """
         node, store = self._node, self._node.store
+        if self._asked is not None and not self.is_working(self._asked[0]):
+            self._answer()
         if self._is_applying():
             return
         if store.leftovers:
