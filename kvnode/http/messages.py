@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, final
 
 VARY: Final = b"Vary: Accept-Encoding\r\nX-Consul-Default-ACL-Policy: allow\r\n"
 """On every answer under ``/v1``."""
@@ -22,14 +22,19 @@ RETRY_AFTER: Final = b"Retry-After: 1\r\n"
 """Seconds. A leader is usually elected within one or two."""
 
 
-class Response(NamedTuple):
-    """One answer."""
+@final
+class Response:
+    """One answer; never changed. No named tuple: compiled, one of those takes seven times as long to make."""
 
-    status: int
-    head: bytes = b""
-    """Header lines, each ended by CRLF. Without Content-Length, Connection, Date, Server and
-    X-Kvnode-Node: the shell adds those."""
-    body: bytes = b""
+    __slots__ = ("body", "head", "status")
+
+    def __init__(self, status: int, head: bytes = b"", body: bytes = b"") -> None:
+        """``head``: header lines, each ended by CRLF. Without Content-Length, Connection, Date, Server and
+        X-Kvnode-Node: the shell adds those.
+        """
+        self.status: Final = status
+        self.head: Final = head
+        self.body: Final = body
 
 
 _STATUS_LINES: Final = {
@@ -40,15 +45,14 @@ _STATUS_LINES: Final = {
 
 def encode(response: Response, more: bytes) -> bytes:
     """Put an answer into bytes, with ``more`` header lines."""
-    status, head, body = response
-    length = len(body)
-    return b"%b%b%bContent-Length: %d\r\n\r\n%b" % (_STATUS_LINES[status], head, more, length, body)
+    line, head, body = _STATUS_LINES[response.status], response.head, response.body
+    return b"%b%b%bContent-Length: %d\r\n\r\n%b" % (line, head, more, len(body), body)
 
 
 def encode_head(response: Response, more: bytes) -> bytes:
     """Do so without the body: a large one is better sent as it is than copied."""
-    status, head, body = response
-    return b"%b%b%bContent-Length: %d\r\n\r\n" % (_STATUS_LINES[status], head, more, len(body))
+    line = _STATUS_LINES[response.status]
+    return b"%b%b%bContent-Length: %d\r\n\r\n" % (line, response.head, more, len(response.body))
 
 
 def denying(head: bytes) -> bytes:
@@ -99,8 +103,10 @@ _ESCAPES = {
     "\u2029": "\\u2029",
 }
 _TO_ESCAPE = re.compile(r"[<>&\u2028\u2029\ud800-\udfff]")
-_PLAIN_KEY: Final = re.compile(rb"[ !#-%'-;=?-\[\]-~]*").fullmatch
-"""ASCII without control characters, quote, backslash and the three that Go escapes."""
+_PLAIN: Final = bytes(
+    [byte if 32 <= byte < 127 and byte not in b'"\\<>&' else 32 for byte in range(256)]
+)
+"""Changes all but ASCII without control characters, quote, backslash and the three that Go escapes."""
 
 
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -123,7 +129,7 @@ def dump_json(value: Any) -> bytes:
 
 def json_string(value: bytes) -> bytes:
     r"""Encode bytes as a JSON string; a byte that is no UTF-8 becomes ``\\ufffd``, as in Go."""
-    if _PLAIN_KEY(value):
+    if value.translate(_PLAIN) == value:
         return b'"%b"' % value
     return dump_json(value.decode("utf-8", "surrogateescape"))
 
@@ -147,4 +153,4 @@ def prettified(response: Response) -> Response:
     """Answer ``?pretty``: indent JSON, unless it was made so, as long lists are."""
     if JSON_TYPE not in response.head or response.body[1:2] == b"\n":
         return response
-    return response._replace(body=prettify(response.body))
+    return Response(response.status, response.head, prettify(response.body))

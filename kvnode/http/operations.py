@@ -2,13 +2,15 @@
 
 These are plain values. ``runner.Runner`` does what they say, in the same way for every route: consistency,
 blocking, staleness, headers, errors, clients that hang up.
+
+What each get and put makes is no named tuple: compiled, one of those takes seven times as long to make.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, final
 
 from kvnode.http.bodies import Upload
 from kvnode.http.lists import Listed, Question
@@ -82,50 +84,93 @@ class Watch(NamedTuple):
     if there is nothing new."""
 
 
-class Found(NamedTuple):
+@final
+class Found:
     """What a read has found; the runner adds the headers that all reads have."""
 
-    index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """For ``X-Consul-Index``, which is never 0."""
-    body: bytes = b""
-    head: bytes = JSON_TYPE
-    """Further header lines."""
-    status: int = 200
+    __slots__ = ("body", "head", "index", "status")
+
+    def __init__(
+        self, index: int, body: bytes = b"", head: bytes = JSON_TYPE, status: int = 200
+    ) -> None:
+        """``index`` is for ``X-Consul-Index``, which is never 0; ``head`` has further header lines."""
+        self.index: Final = index
+        self.body: Final = body
+        self.head: Final = head
+        self.status: Final = status
+
+
+def _as_listed(listed: Listed) -> Found:
+    return Found(listed.index, listed.body)
 
 
 class Listing(NamedTuple):
     """What a read has found may be long, and is to be built a little at a time."""
 
     wanted: Question
-    answer: Callable[[Listed], Found | Response] = lambda listed: Found(listed.index, listed.body)
+    answer: Callable[[Listed], Found | Response] = _as_listed
     store: Store | None = None
     """Where to read; None: what the sender may see."""
 
 
-class Read(NamedTuple):
+@final
+class Read:
     """Look at the store, once it may be read."""
 
-    options: Options
-    """Say how new the answer has to be, and how long to wait for news."""
-    answer: Callable[[Store, ReadView, Options], Found | Listing | Response | Operation]
-    """Looks; the options are those that were fulfilled. A ``Response`` is sent as it is; a further operation
-    is run, and its answer is sent."""
-    watch: Watch | None = None
-    """Wait for this first; None: answer at once."""
-    v1: bool = True
-    """Whether the route is one of Consul's: its errors are, and it has the headers of its reads."""
+    __slots__ = ("answer", "options", "v1", "watch")
+
+    def __init__(
+        self,
+        options: Options,
+        answer: Callable[[Store, ReadView, Options], Found | Listing | Response | Operation],
+        watch: Watch | None = None,
+        v1: bool = True,
+    ) -> None:
+        """Say how.
+
+        Args:
+            options: Say how new the answer has to be, and how long to wait for news.
+            answer: Looks; the options are those that were fulfilled. A ``Response`` is sent as it is; a
+                further operation is run, and its answer is sent.
+            watch: Wait for this first; None: answer at once.
+            v1: Whether the route is one of Consul's: its errors are, and it has the headers of its reads.
+        """
+        self.options: Final = options
+        self.answer: Final = answer
+        self.watch: Final = watch
+        self.v1: Final = v1
+
+    def fresh(self) -> Read:
+        """Return the same for the leader's answer, at once."""
+        return Read(self.options.fresh(), self.answer, None, self.v1)
 
 
-class Write(NamedTuple):
+@final
+class Write:
     """Replicate a command."""
 
-    command: Command
-    answer: Callable[[Result], Response]
-    """Not asked when the state of the data refused the command."""
-    v1: bool = True
-    anew: Operation | None = None
-    """Of a change of the access rules: how to begin again when others have changed them meanwhile. It has
-    been judged by its route."""
+    __slots__ = ("anew", "answer", "command", "v1")
+
+    def __init__(
+        self,
+        command: Command,
+        answer: Callable[[Result], Response],
+        v1: bool = True,
+        anew: Operation | None = None,
+    ) -> None:
+        """Say which.
+
+        Args:
+            command: What to do.
+            answer: Not asked when the state of the data refused the command.
+            v1: Whether the route is one of Consul's.
+            anew: Of a change of the access rules: how to begin again when others have changed them
+                meanwhile. It has been judged by its route.
+        """
+        self.command: Final = command
+        self.answer: Final = answer
+        self.v1: Final = v1
+        self.anew: Final = anew
 
 
 class Ask(NamedTuple):

@@ -65,9 +65,9 @@ def resolve(method: str, raw_path: bytes, raw_query: bytes) -> bytes | Response:
 def _told(answer: Response, reason: bytes, path: bytes) -> Response:
     """Add the reason: on our own route for keys as the body, elsewhere the body stays Consul's."""
     if not path.startswith(b"/kv/"):
-        return answer._replace(head=answer.head + _REASON % reason)
+        return Response(answer.status, answer.head + _REASON % reason, answer.body)
     lines = [line for line in answer.head.splitlines(keepends=True) if line not in HTML_TYPE]
-    return answer._replace(head=TEXT_TYPE + b"".join(lines), body=reason + b"\n")
+    return Response(answer.status, TEXT_TYPE + b"".join(lines), reason + b"\n")
 
 
 def clean_path(path: bytes) -> bytes:

@@ -27,6 +27,7 @@ from kvnode.http.operations import Ask, Found, Listing, Operation, Read, Request
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
 from kvnode.http.query import LOCAL, Options, refuse_namespace
 from kvnode.http.router import Route
+from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.store.acl import RULES_CHANGED
 from kvnode.store.commands import Command
@@ -156,10 +157,10 @@ class Runner:
             judge(store, needs())
             found = read.answer(store, view, options)
             if isinstance(found, Write) and found.anew is not None:
-                return found._replace(anew=again)
+                return Write(found.command, found.answer, found.v1, again)
             return found
 
-        again = read._replace(answer=answer)
+        again = Read(read.options, answer, read.watch, read.v1)
         return again
 
     def start(
@@ -174,7 +175,7 @@ class Runner:
             then not called any more.
         """
         if isinstance(operation, Read):
-            done = partial(self._read, operation, respond, secret)
+            done = self._reading(operation, respond, secret)
             watch = operation.watch
             if watch is not None:
                 if self._access is not None:
@@ -186,9 +187,9 @@ class Runner:
             if self._access is not None and operation.anew is None:
                 self._write(self._access, secret, operation, command, respond)
             else:
-                self._replica.write(command, partial(self._done, operation, respond, secret))
+                self._replica.write(command, self._doing(operation, respond, secret))
         else:
-            operation.ask(self._replica, partial(self._done, operation, respond, secret))
+            operation.ask(self._replica, self._doing(operation, respond, secret))
         return None
 
     def _write(
@@ -233,6 +234,12 @@ class Runner:
 
     # -- completions: they must not raise into the replica ------------------------------------------
 
+    def _reading(self, read: Read, respond: Respond, secret: str) -> Done[ReadView]:
+        return lambda view, error: self._read(read, respond, secret, view, error)
+
+    def _doing(self, operation: Write | Ask, respond: Respond, secret: str) -> Done[Any]:
+        return lambda value, error: self._done(operation, respond, secret, value, error)
+
     def _read(
         self,
         read: Read,
@@ -244,16 +251,15 @@ class Runner:
         """The store may be read right now, and only now."""
         options = read.options
         try:
-            view = given(view, error)
+            if view is None:
+                view = given(view, error)
             access = self._access
             if access is not None and _is_stale(options) and not access.is_current(secret):
-                access.confirm(partial(self._read, read, respond, secret))
+                access.confirm(self._reading(read, respond, secret))
                 return
             if 0 < options.max_stale_ms < view.last_contact_ms:
                 # Too old: the leader answers instead, as if staleness had not been allowed.
-                self.start(
-                    read._replace(options=options.fresh(), watch=None), respond, None, secret
-                )
+                self.start(read.fresh(), respond, None, secret)
                 return
             store = self._store(secret)
             found = read.answer(store, view, options)
@@ -273,9 +279,7 @@ class Runner:
                 return
         except PermissionDenied as denied:
             if options.consistency is Consistency.STALE:  # this node may not know the newest rules
-                self.start(
-                    read._replace(options=options.fresh(), watch=None), respond, None, secret
-                )
+                self.start(read.fresh(), respond, None, secret)
                 return
             if self._access is not None:
                 self._access.refused(secret, denied)
@@ -331,5 +335,5 @@ def _is_stale(options: Options) -> bool:
 
 def _found(read: Read, view: ReadView, found: Found) -> Response:
     """Add the headers that reads have under ``/v1``."""
-    index, body, head, status = found
-    return Response(status, read_head(index, view, read.options, head) if read.v1 else head, body)
+    head = read_head(found.index, view, read.options, found.head) if read.v1 else found.head
+    return Response(found.status, head, found.body)

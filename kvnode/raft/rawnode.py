@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple, assert_never
 
 from kvnode.errors import InvariantBroken, NotLeader, Overloaded
@@ -60,25 +59,28 @@ class ReadState(NamedTuple):
     reads: list[object]
 
 
-@dataclass(slots=True, kw_only=True)
 class Ready:
     """One turn's outstanding work."""
 
-    snapshot: SnapshotMeta | None
-    """Reset the log to start after it and load its state; it is durable already."""
-    hard_state: HardState | None
-    """To be saved, when it changed."""
-    entries: tuple[Entry, ...]
-    """To be saved; the first may replace entries that were saved before."""
-    messages: list[Message]
-    """To be sent at once."""
-    committed: tuple[Entry, ...]
-    """To be applied, in order. They are durable here and on a majority."""
-    reads: list[ReadState]
-    failed_reads: list[object]
-    """Leadership was lost: retry elsewhere (RC-32)."""
-    held: list[Message] = field(default_factory=list)
-    """Leave through ``RawNode.advance``; not for the driver."""
+    def __init__(
+        self, core: Core, hard_state: HardState | None, committed: tuple[Entry, ...]
+    ) -> None:
+        """Take what has gathered in the core."""
+        self.snapshot: SnapshotMeta | None = core.pending_snapshot
+        """Reset the log to start after it and load its state; it is durable already."""
+        self.hard_state = hard_state
+        """To be saved, when it changed."""
+        self.entries: tuple[Entry, ...] = ()
+        """To be saved; the first may replace entries that were saved before."""
+        self.messages: list[Message] = core.messages
+        """To be sent at once."""
+        self.committed = committed
+        """To be applied, in order. They are durable here and on a majority."""
+        self.reads = [ReadState(index, reads) for index, reads in core.confirmed_reads]
+        self.failed_reads: list[object] = core.failed_reads
+        """Leadership was lost: retry elsewhere (RC-32)."""
+        self.held: list[Message] = core.held_messages
+        """Leave through ``RawNode.advance``; not for the driver."""
 
     @property
     def needs_disk(self) -> bool:
@@ -504,18 +506,9 @@ class RawNode:
         state: HardState | None = None
         if self._handed_state != (core.term, core.vote):
             state = self._handed_state = HardState(core.term, core.vote)
-        entries: tuple[Entry, ...] = ()
         writes = core.log.handed_index < core.log.last_index
-        ready = Ready(
-            snapshot=core.pending_snapshot,
-            hard_state=state,
-            entries=entries,
-            messages=core.messages,
-            committed=core.log.take_committed(core.config.apply_bytes_max) if apply else (),
-            reads=[ReadState(index, reads) for index, reads in core.confirmed_reads],
-            failed_reads=core.failed_reads,
-            held=core.held_messages,
-        )
+        committed = core.log.take_committed(core.config.apply_bytes_max) if apply else ()
+        ready = Ready(core, state, committed)
         core.messages, core.held_messages = [], []
         core.confirmed_reads, core.failed_reads = [], []
         core.pending_snapshot = None

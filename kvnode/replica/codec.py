@@ -18,7 +18,8 @@ from kvnode.store.all_commands import IDEMPOTENT_KINDS, KINDS, NUMBERS
 from kvnode.store.commands import Command, check_command
 from kvnode.store.fields import checker, constructor, is_session_id
 from kvnode.store.idempotency import Idempotent
-from kvnode.store.records import KVPair
+from kvnode.store.kv import KvSet
+from kvnode.store.records import KVPair, named
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
 
 _pack = msgpack.Packer(use_bin_type=True).pack
@@ -30,7 +31,10 @@ MAY_BE_NEW: Final = (
     _TOUCHED | {Permitted} | ({Idempotent} if _TOUCHED & IDEMPOTENT_KINDS else frozenset())
 )
 """Commands of which some need a feature level above 0."""
-
+_SET: Final = NUMBERS[KvSet]
+"""Most entries are of this kind, and take the shortest way."""
+_SET_PARTS: Final = 1 + len(KvSet._fields)
+assert KvSet not in _TOUCHED, "it is written as it is"
 
 _NEVER_INSIDE: Final = {
     Idempotent: ((NUMBERS[Idempotent],), (NUMBERS[Permitted],)),
@@ -43,7 +47,7 @@ _CONSTRUCTORS: Final = {number: constructor(kind) for number, kind in KINDS.item
 
 def encode(command: Command) -> bytes:
     """Return the entry data of a command."""
-    data: bytes = _pack(_parts(command))
+    data: bytes = _pack((_SET, *command) if type(command) is KvSet else _parts(command))
     return data
 
 
@@ -63,6 +67,8 @@ def decode(data: bytes) -> Command:
     """
     parts = msgpack.unpackb(data, use_list=False)
     try:
+        if type(parts) is tuple and len(parts) == _SET_PARTS and parts[0] == _SET:
+            return named(KvSet, parts[1:])
         return _build(parts)
     except TypeError as error:
         raise VersionTooOld(

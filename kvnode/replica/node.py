@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import DiskFailed, InvariantBroken, KvnodeError, MustStop
 from kvnode.ports import IdentityStore, Journal, Scheduler, Transport, Worker
@@ -17,6 +17,9 @@ from kvnode.raft import RawNode
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store.store import Store
+
+_LEADER: Final = Role.LEADER
+"""Asked for at each request and each turn: spares compiled code two look-ups."""
 
 
 class Node(ABC):
@@ -125,7 +128,7 @@ class Node(ABC):
     @property
     def is_leader(self) -> bool:
         """Whether this node leads."""
-        return self.raft.role is Role.LEADER
+        return self.raft.role is _LEADER
 
     @property
     def patience_s(self) -> float:

@@ -51,6 +51,7 @@ from kvnode.store.records import (
     encode_meta,
     encode_tombstone,
     find,
+    named,
     order_key,
 )
 from kvnode.store.results import Result
@@ -74,8 +75,6 @@ _ALIVE_MAX: Final = 256
 """With more rows between them, deleted ones are not worth telling of."""
 
 _from_bytes: Final = int.from_bytes
-_new: Final = tuple.__new__
-"""Makes a named tuple in half the time."""
 _order: Final = Struct(">Q").pack
 _width: Final = Struct(">I").pack
 _size: Final = Struct("<I").pack
@@ -301,7 +300,7 @@ class Batch:
         if self.recording and not self.record(index, key, old, cause):
             finish(self.begin_anew(index))
         self.kv_index = index
-        self.changes.append(_new(KeyChange, (index, key, False)))
+        self.changes.append(named(KeyChange, (index, key, False)))
 
     def record(self, index: int, key: bytes, old: bytes | None, cause: int) -> bool:
         """Keep a key's former record as history, only while ``recording``.
@@ -368,8 +367,9 @@ class Batch:
         self._sorted, self._recent = [], []
         for raw in recorded:
             row = self.overlay.pop(raw)
-            if row is None:
-                continue  # it was prepared: see ``PreparedEntry.is_spoilt``
+            if row is None:  # see ``PreparedEntry.is_spoilt``
+                assert self.prepared_rows is not None, "only what was prepared is taken back"
+                continue
             del self.overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]]
             self.history_rows -= 1
             self.history_bytes -= change_bytes(raw, decode_change(raw, row))
@@ -460,7 +460,7 @@ class Batch:
 
     def meta(self, applied_index: int) -> Meta:
         """The meta record's content after this batch."""
-        return _new(Meta, (applied_index, *_counters(self)))
+        return named(Meta, (applied_index, *_counters(self)))
 
     def writes(self, meta: Meta) -> Collection[Write]:
         """Everything to hand to the engine, the meta record last."""

@@ -54,13 +54,7 @@ class KvSet(NamedTuple):
     """None: unconditional. 0: only if missing. N: only if ModifyIndex == N."""
 
 
-@applies(KvSet, 1, adds_data=True, idempotent=True)
-def set_key(batch: Batch, index: int, command: KvSet) -> Result:
-    """Set a key. An identical write changes nothing and keeps ModifyIndex.
-
-    A plain set resets LockIndex and keeps the session: surprising, and exactly Consul's.
-    """
-    return put(batch, index, *command)
+set_key = applies(KvSet, 1, adds_data=True, idempotent=True)(put)
 
 
 class KvDelete(NamedTuple):

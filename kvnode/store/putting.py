@@ -15,16 +15,22 @@ from kvnode.store.records import (
     KV,
     Cause,
     mark_of,
+    named,
 )
 from kvnode.store.results import Result
 
 _unpack: Final = KEY_HEAD.unpack_from
 _pack: Final = KEY_BODY.pack
+_from_bytes: Final = int.from_bytes
 _PUT: Final = int(Cause.PUT)
 
 
-def put(batch: Batch, index: int, key: bytes, value: bytes, flags: int, cas: int | None) -> Result:
-    """Do what ``kv.KvSet`` asks for."""
+def put(batch: Batch, index: int, command: tuple[bytes, bytes, int, int | None]) -> Result:
+    """Do what a ``kv.KvSet`` asks for. An identical write changes nothing and keeps ModifyIndex.
+
+    A plain set resets LockIndex and keeps the session: surprising, and exactly Consul's.
+    """
+    key, value, flags, cas = command
     raw = KV + key
     overlay = batch.overlay
     old = overlay[raw] if raw in overlay else batch.engine_get(raw)
@@ -52,10 +58,10 @@ def put(batch: Batch, index: int, key: bytes, value: bytes, flags: int, cas: int
         ):
             return Result(True, index, modify)
         session = old[50:value_at]
-        digest = batch.digest - int.from_bytes(mark, "big")
+        digest = batch.digest - _from_bytes(mark, "big")
     body = _pack(KEY_VERSION, len(session), create, index, 0, flags) + session + value
     mark = mark_of(raw, body)
-    batch.digest = (digest + int.from_bytes(mark, "big")) & DIGEST_MASK
+    batch.digest = (digest + _from_bytes(mark, "big")) & DIGEST_MASK
     overlay[raw] = mark + body
     batch.changed(index, key, old, _PUT)
-    return Result(True, index, index)
+    return named(Result, (True, index, index))

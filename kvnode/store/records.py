@@ -21,6 +21,9 @@ from kvnode.errors import CorruptLog
 
 T = TypeVar("T")
 
+named: Final = tuple.__new__
+"""Makes a named tuple of all its fields, without the interpreted function that its class calls."""
+
 KV: Final = b"k"
 """Table of keys: ``k`` + key -> key record."""
 TOMBSTONES: Final = b"g"
@@ -335,7 +338,7 @@ def decode_key(raw: bytes, record: bytes, *, with_value: bool = True) -> KVPair:
         raise CorruptLog(f"the record of key {raw[1:]!r} is too short")
     session = record[50 : 50 + size].decode("ascii", "replace") if size else ""
     value = record[value_at:] if with_value else b""
-    return KVPair(raw[1:], value, flags, create, modify, lock, session)
+    return named(KVPair, (raw[1:], value, flags, create, modify, lock, session))
 
 
 def ttl_of(record: bytes) -> tuple[int, int] | None:

@@ -139,7 +139,8 @@ def _on_registry(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failure | No
 
 def _set(run: _Run, op: TxnOp) -> _Failure | None:
     verb, key, value, flags, known, _, _ = op
-    if not put(run.batch, run.index, key, value, flags, known if verb == Verb.CAS else None).value:
+    cas = known if verb == Verb.CAS else None
+    if not put(run.batch, run.index, (key, value, flags, cas)).value:
         return _fail(TxnErrorReason.STALE_SET)
     run.written(key)
     return None

@@ -108,7 +108,7 @@ class Hub:
         """Put an answer into bytes; ``last`` tells the client that the connection closes."""
         common = self._common
         if self._denies:
-            response = response._replace(head=denying(response.head))
+            response = Response(response.status, denying(response.head), response.body)
         form = encode if with_body else encode_head
         return form(response, common + b"Connection: close\r\n" if last else common)
 

@@ -10,6 +10,7 @@ answer is the value, and the status says the rest. What Consul does not have is 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -55,6 +56,7 @@ from kvnode.store.extensions import KvCopy
 from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.locks import KvLock, KvPut, KvUnlock, PutMode
 from kvnode.store.paging import Page
+from kvnode.store.records import named
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 
@@ -68,7 +70,7 @@ _RAW_TYPE: Final = (
 """A stored page must not run as one."""
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 _OWN_WRITE_HEAD: Final = TEXT_TYPE + b"X-Kvnode-Index: %d\r\n"
-_PLAIN: Final = frozenset({b"", b"consistent", b"stale"})
+_PLAIN: Final = {query: parse_options(query) for query in (b"", b"consistent", b"stale")}
 """Queries that say nothing of what is read."""
 _MISSING_KEY: Final = "Missing key name"
 _NOT_HELD: Final = "not released: this session does not hold the key"
@@ -171,11 +173,12 @@ def parse_decoded(
     """
     v1 = path.startswith(V1_PREFIX)
     key = path[7:] if v1 else path[4:]
-    if raw_query in _PLAIN and 0 < len(key) <= settings.key_bytes_max:  # most requests
+    plain = _PLAIN.get(raw_query)
+    if plain is not None and 0 < len(key) <= settings.key_bytes_max:  # most requests
         if method == "GET":
-            return Read(parse_options(raw_query), partial(_one, key, v1, not v1, None), None, v1)
+            return Read(plain, _reader(key, v1, not v1, None), None, v1)
         if method == "PUT" and not raw_query:
-            return _write(KvSet(key, body), v1)
+            return _write(named(KvSet, (key, body, 0, None)), v1)
     options = parse_options(raw_query).judged()
     values = options.values
     reads = method in {"GET", "HEAD"}
@@ -215,7 +218,7 @@ def _parse_get(v1: bool, key: bytes, options: Options) -> Read:
     raw = not v1 or "raw" in values
     return Read(
         options,
-        partial(_one, key, v1, raw, extensions.parse_as_of(options)),
+        _reader(key, v1, raw, extensions.parse_as_of(options)),
         _watch(key, options, is_list=False) if v1 and options.index else None,
         v1,
     )
@@ -303,8 +306,15 @@ def _has_news(
     return Listing(IndexOf(key), store=store) if changed is None else changed
 
 
+def _reader(
+    key: bytes, v1: bool, raw: bool, as_of: int | None
+) -> Callable[[Store, ReadView, Options], Found]:
+    """No ``partial``, here and for writes: compiled, that takes three times as long."""
+    return lambda store, _view, options: _one(key, v1, raw, as_of, store, options)
+
+
 def _one(
-    key: bytes, v1: bool, raw: bool, as_of: int | None, store: Store, _: ReadView, options: Options
+    key: bytes, v1: bool, raw: bool, as_of: int | None, store: Store, options: Options
 ) -> Found:
     """Read one key; ``raw``: the value alone."""
     pair = store.get(key) if as_of is None else store.as_of(key, as_of)
@@ -373,7 +383,7 @@ def _listed(v1: bool, wanted: Wanted, listed: Listed) -> Found:
 
 
 def _write(command: Command, v1: bool) -> Write:
-    return Write(command, partial(_written, command, v1), v1)
+    return Write(command, lambda result: _written(command, v1, result), v1)
 
 
 def _written(command: Command, v1: bool, result: Result) -> Response:

@@ -50,7 +50,7 @@ class RootKeyRoutes:
         write = kv.parse_decoded(
             "POST", kv.OWN_PREFIX + self._key, b"", request.body, self._context.settings
         )
-        return write._replace(answer=self._stored) if isinstance(write, Write) else write
+        return Write(write.command, self._stored, write.v1) if isinstance(write, Write) else write
 
     def _stored(self, _result: Result) -> Response:
         return Response(200, _HEAD, b"Data stored on pod %b\n" % self._name)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import (
     STOPPING,
@@ -21,6 +21,9 @@ from kvnode.replica.node import Node
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
 from kvnode.store.commands import Command, adds_data
 from kvnode.store.results import Result
+
+_DEFAULT: Final = Consistency.DEFAULT
+_STALE: Final = Consistency.STALE
 
 
 class Intake:
@@ -96,14 +99,14 @@ class Intake:
     def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
         """Wait until the store may be read; see ``ReplicaFacade.read``."""
         node = self._node
-        if consistency is Consistency.STALE:
+        if consistency is _STALE:
             age_ms = self._contact.age_ms(node.is_leader)
             view = ReadView(node.raft.leader_id is not None, age_ms)
             self._apply_soon()  # its turn comes before the answer
             node.scheduler.call_soon(done, view, None)
         else:
             deadline = node.scheduler.time() + node.patience_s
-            by_lease = consistency is Consistency.DEFAULT
+            by_lease = consistency is _DEFAULT
             self._admit(ReadRequest(done, deadline, by_lease=by_lease))
 
     def serve_read_index(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
