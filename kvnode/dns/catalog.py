@@ -17,6 +17,7 @@ from kvnode.prepared_queries import Selection
 from kvnode.store.registry_reads import Instance, Registry
 from kvnode.store.registry_records import CRITICAL, PASSING, Node
 from kvnode.store.store import Moment, Store
+from kvnode.turns import Share
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -112,9 +113,7 @@ class Catalog:
         """What goes on in later turns, in order."""
         self._turn: asyncio.Handle | None = None
         """The next one for it."""
-        self._begun = 0
-        self._spent_s = 0.0
-        """How many pieces of work were begun in this turn, and what they took."""
+        self._share = Share(_TURN_S, at_least=_BEGUN_MIN, clock=clock)
         self._store: Store | None = None
         self._moment: Moment | None = None
         self._version = -1
@@ -159,7 +158,7 @@ class Catalog:
         work = self._under_way.get(question)
         if work is None:
             work = _Work(version, begin())
-            if self._begin(work):
+            if self._share.has_time() and work.advance(self._clock, self._share.left_s()):
                 self._keep(question, work, 0.0)
                 return cast("T", work.value)
             self._under_way[question] = work
@@ -169,20 +168,6 @@ class Catalog:
         if work.end is None:
             work.end = asyncio.get_running_loop().create_future()
         raise Unfinished(work.end)
-
-    def _begin(self, work: _Work) -> bool:
-        """Give new work what is left of this turn's time; True: it is done."""
-        if self._begun >= _BEGUN_MIN and self._spent_s >= _TURN_S:
-            return False
-        if not self._begun:
-            asyncio.get_running_loop().call_soon(self._end_turn)
-        self._begun += 1
-        is_done = work.advance(self._clock, _TURN_S - self._spent_s)
-        self._spent_s += work.took_s
-        return is_done
-
-    def _end_turn(self) -> None:
-        self._begun, self._spent_s = 0, 0.0
 
     def _go_on_later(self) -> None:
         if self._turn is None:

@@ -44,7 +44,7 @@ Where to look
 - ``operations`` has the values above, ``parameters`` what several routes take, ``runner`` does the work.
   ``blocking`` lets watchers wait, and answers them a few at a time; ``lists`` builds long answers a little at
   a time, those of keys with ``key_lists``, others with ``items``; ``shared`` keeps what was made of the
-  newest state for whoever asks the same; ``turns`` gives each kind of such work its share of a turn.
+  newest state for whoever asks the same; ``kvnode.turns`` gives each kind of such work its share of a turn.
 - ``connections``: the two shells. ``server`` listens and closes, ``gate`` counts what clients pile up.
 - ``restoring``: what a restore does, from a checked archive to the last entry of the log.
 - ``registry``: what may stand in a registration's body, how it is shown, Consul's filter expressions.

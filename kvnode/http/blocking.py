@@ -22,10 +22,10 @@ from kvnode.http.gate import Gate
 from kvnode.http.lists import Listed, Lists
 from kvnode.http.operations import Listing, Watch
 from kvnode.http.query import Options
-from kvnode.http.turns import Share
 from kvnode.ports import Done, Scheduler, Timer
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.watches import Watcher
+from kvnode.turns import Share
 
 TURN_S = 0.003
 """For how long waking queries may hold up everything else before they let others run."""

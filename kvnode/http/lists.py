@@ -19,10 +19,10 @@ from kvnode.errors import InvariantBroken, NotNow
 from kvnode.http.context import HttpSettings
 from kvnode.http.items import Body
 from kvnode.http.shared import Shared
-from kvnode.http.turns import Share
 from kvnode.ports import Scheduler
 from kvnode.store.store import Moment, Store
 from kvnode.store.view import View
+from kvnode.turns import Share
 
 _STEPS = 8
 """Rows between two looks at the clock."""
@@ -60,6 +60,10 @@ class Question(Protocol):
     def __hash__(self) -> int: ...
 
 
+_Waiting = tuple[Callable[[], Store], Question, list[Done]]
+"""A list that begins later: what gives the store then, what is asked, and by whom."""
+
+
 class Lists:
     """All lists of one server that are being built. Whoever asks the same shares one."""
 
@@ -72,10 +76,10 @@ class Lists:
         """Those that any write may change; also those of other reads."""
         self._active: dict[_Job, None] = {}
         """Long lists that go on in later turns."""
-        self._waiting: dict[tuple[str, Question], tuple[Callable[[], Store], list[Done]]] = {}
+        self._waiting: dict[tuple[str, Question], _Waiting] = {}
         """Long lists that have no place yet, in order, by who sees them."""
         self._share = Share(settings.list_turn_s, self._loop)
-        self._late: deque[tuple[Callable[[], Store], Question, Done]] = deque()
+        self._late: deque[_Waiting] = deque()
         """Lists, long or short, that came when the share of a turn was used up."""
 
     def build(
@@ -86,82 +90,80 @@ class Lists:
         A list that has to wait is one of the moment at which it starts: newer, never older. ``find`` then
         gives the store by the access rules of that moment; without it they do not matter.
         """
-        if self._joins(store, wanted, done):
+        dones = [done]
+        if self._joins(store, wanted, dones):
             return
         find = find or (lambda: store)
-        if not self._late and self._share.has_time():
-            self._begin(_Job(store, wanted, self._settings, [done]), find)
-            return
-        if not self._late:
-            self._loop.call_soon(self._begin_late)
-        self._late.append((find, wanted, done))
+        if not self._is_any_due():
+            if self._share.has_time():
+                self._begin(_Job(store, wanted, self._settings, dones), find)
+                return
+            self._loop.call_soon(self._begin_due)
+        self._late.append((find, wanted, dones))
 
-    def _joins(self, store: Store, wanted: Question, done: Done) -> bool:
+    def _joins(self, store: Store, wanted: Question, dones: list[Done]) -> bool:
         """Share the same list with others, if it is finished, waits or is under way."""
         moment = wanted.moment(store)
         listed: Listed | None = self._finished[moment.rows].find(moment, wanted)
         if listed is not None:
-            done(listed, None)
+            self._hand_out(deque(dones), listed, None)
             return True
         waiting = self._waiting.get((store.viewer, wanted))
         if waiting is not None:
-            waiting[1].append(done)
+            waiting[2].extend(dones)
             return True
         for active in self._active:
             if active.wanted == wanted and active.at == moment:
-                active.dones.append(done)
+                active.dones += dones
                 return True
         return False
 
-    def _begin_late(self) -> None:
-        late = self._late
+    def _has_place(self) -> bool:
+        return len(self._active) < self._settings.long_lists_max
+
+    def _is_any_due(self) -> bool:
+        """Whether a list waits for nothing but time; then ``_begin_due`` is on its way."""
+        return bool(self._late or (self._waiting and self._has_place()))
+
+    def _begin_due(self) -> None:
+        """Begin lists that had to wait. A free place goes to who has waited longest."""
         try:
-            while late and self._share.has_time():
-                find, wanted, done = late.popleft()
+            while self._is_any_due() and self._share.has_time():
+                if self._waiting and self._has_place():
+                    find, wanted, dones = self._waiting.pop(next(iter(self._waiting)))
+                else:
+                    find, wanted, dones = self._late.popleft()
                 try:
                     store = find()
-                    if self._joins(store, wanted, done):
+                    if self._joins(store, wanted, dones):
                         continue
-                    job = _Job(store, wanted, self._settings, [done])
+                    job = _Job(store, wanted, self._settings, dones)
                 except Exception as error:  # noqa: BLE001  # whatever it is, it is the answer
-                    done(None, error)
+                    self._hand_out(deque(dones), None, error)
                 else:
                     self._begin(job, find)
         finally:
-            if late:
-                self._loop.call_soon(self._begin_late)
+            if self._is_any_due():
+                self._loop.call_soon(self._begin_due)
 
     def _begin(self, job: _Job, find: Callable[[], Store]) -> None:
         if job.advance(self._settings.list_turn_s):
             self._deliver(job)
-        elif len(self._active) < self._settings.long_lists_max:
+        elif self._has_place():
             self._active[job] = None
             self._loop.call_soon(self._go_on, job)
         else:
             job.close()
-            self._waiting[job.at.viewer, job.wanted] = (find, job.dones)
+            self._waiting[job.at.viewer, job.wanted] = (find, job.wanted, job.dones)
 
     def _go_on(self, job: _Job) -> None:
         if not job.advance(self._settings.list_turn_s):
             self._loop.call_soon(self._go_on, job)
             return
+        if self._waiting and not self._is_any_due():
+            self._loop.call_soon(self._begin_due)
         del self._active[job]
-        self._start_next()
         self._deliver(job)
-
-    def _start_next(self) -> None:
-        """Give the free place to who has waited longest."""
-        while self._waiting:
-            who = next(iter(self._waiting))
-            find, dones = self._waiting.pop(who)
-            try:
-                job = _Job(find(), who[1], self._settings, dones)
-            except Exception as error:  # noqa: BLE001  # whatever it is, it is the answer
-                self._loop.call_soon(self._hand_out, deque(dones), None, error)
-            else:
-                self._active[job] = None
-                self._loop.call_soon(self._go_on, job)
-                return
 
     def _deliver(self, job: _Job) -> None:
         """Hand over what was built, to as many as a turn has time for."""

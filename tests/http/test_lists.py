@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+from collections.abc import Callable
 from time import perf_counter
 
 import pytest
@@ -200,3 +201,28 @@ async def test_who_waited_for_a_turn_is_judged_by_the_rules_of_then() -> None:
     for _ in range(3):
         await asyncio.sleep(0)
     assert [type(error) for error in errors] == [type(None), PermissionDenied, type(None)]
+
+
+async def test_a_free_place_is_passed_on_by_who_does_not_need_it_any_more() -> None:
+    """One is refused by then and one has become short; the next comes before whoever asks later."""
+    store, lists = filled(100), make(list_turn_s=0.0, long_lists_max=1)
+    ended: list[tuple[int, int | None]] = []
+
+    def ask(number: int, find: Callable[[], Store] | None = None) -> None:
+        def done(listed: Listed | None, _error: Exception | None) -> None:
+            ended.append((number, listed and listed.count))
+            if number == 0:
+                ask(4)
+
+        lists.build(store, ALL._replace(prefix=b"p/000"[: number + 1]), done, find)
+
+    def gone() -> Store:
+        if ended:
+            raise PermissionDenied
+        return store
+
+    for number, find in enumerate((None, gone, lambda: filled(2) if ended else store, None)):
+        ask(number, find)
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert ended == [(0, 100), (1, None), (2, 2), (3, 100), (4, 100)]

@@ -28,7 +28,7 @@ from kvnode.http.operations import Request
 from kvnode.http.recorder import Recorder
 from kvnode.http.router import Match, Router
 from kvnode.http.runner import Runner
-from kvnode.http.turns import Share
+from kvnode.turns import Share
 
 SERVER = "kvnode"
 """The ``Server`` header of both shells."""

@@ -29,7 +29,6 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
-from time import perf_counter
 from typing import Final, NamedTuple
 
 from kvnode.errors import Compacted, InvariantBroken, NotNow, PermissionDenied
@@ -48,6 +47,7 @@ from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.store.history import Change, Position, check_known
 from kvnode.store.records import decode_key
 from kvnode.store.store import Store
+from kvnode.turns import Share
 
 _PARAMETERS: Final = (
     Parameter("index", "Go on behind this index; absent: from now on.", NUMBER),
@@ -122,8 +122,7 @@ class Feeds:
         self._put_off: deque[tuple[asyncio.Future[bool], bool]] = deque()
         """Those for which their turn had no time left: they come first."""
         self._is_resuming = False
-        self._turn_ends: float | None = None
-        """Of those that were resumed last; None: none of them has begun."""
+        self._share = Share(_TURN_S)
         self._confirming: asyncio.Future[bool] | None = None
         self._confirmed_s = float("-inf")
 
@@ -174,13 +173,11 @@ class Feeds:
 
     async def wait_for_time(self) -> None:
         """A feed was resumed: return at once if this turn has time left, else in a later one."""
-        while self._turn_ends is not None and perf_counter() >= self._turn_ends:
+        while not self._share.has_time():
             woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
             self._put_off.append((woken, False))
             self._resume_soon()
             await woken
-        if self._turn_ends is None:
-            self._turn_ends = perf_counter() + _TURN_S
 
     def _resume_soon(self) -> None:
         if not self._is_resuming and (self._put_off or self._woken):
@@ -188,7 +185,7 @@ class Feeds:
             asyncio.get_running_loop().call_soon(self._resume)
 
     def _resume(self) -> None:
-        self._is_resuming, self._turn_ends = False, None
+        self._is_resuming = False
         for _ in range(min(RESUMED_AT_ONCE, len(self._put_off) + len(self._woken))):
             woken, beat = (self._put_off or self._woken).popleft()
             if not woken.done():

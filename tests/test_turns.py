@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvnode.http.turns import Share
+from kvnode.turns import Share
 
 
 async def begin(count: int, turn_s: float) -> list[tuple[int, int]]:
@@ -36,3 +36,15 @@ async def test_one_begins_in_each_turn_however_long_it_takes() -> None:
 async def test_many_begin_in_one_turn_while_there_is_time() -> None:
     """Short work is not slowed down."""
     assert len({turn for _, turn in await begin(20, 60.0)}) == 1
+
+
+async def test_some_begin_however_late_it_is_and_learn_what_is_left() -> None:
+    now = 0.0
+    share = Share(3.0, at_least=3, clock=lambda: now)
+    for _turn in range(2):
+        left = []
+        while share.has_time():
+            left.append(share.left_s())
+            now += 2.0
+        assert left == [3.0, 1.0, -1.0]
+        await asyncio.sleep(0)
