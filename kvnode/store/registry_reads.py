@@ -109,11 +109,11 @@ class Registry:
         """Yield them."""
         return self._decoded(SERVICES, _under(node), decode_service)
 
-    def services_named(self, node: str, name: str) -> list[Service]:
-        """Return the services of a node that have a name, by id."""
-        ids = self.rest(BY_NAME, fold(name, node) + b"\0")
-        found = [self._get(SERVICES + fold(node) + b"\0" + id_, decode_service) for id_ in ids]
-        return [service for service in found if service is not None]
+    def each_service_named(self, node: str, name: str) -> Iterator[Service | None]:
+        """Yield the services of a node that have a name, by id."""
+        begin = len(BY_NAME + fold(name)) + 1
+        for row in self._rows(BY_NAME, fold(name, node) + b"\0"):
+            yield None if row is None else self._get(SERVICES + row[0][begin:], decode_service)
 
     def checks(self, node: str | None = None) -> Iterator[Check]:
         """Yield the checks of a node, or all, by node and id."""

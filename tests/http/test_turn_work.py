@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from typing import Any
 
 import pytest
 
 from kvnode.acl.documents import Grants, Policy, Role, Token, hashed, put, token_rows
+from kvnode.http.messages import prettify
 from kvnode.replica.watches import Watches
 from kvnode.store.acl import AclWrite
 from kvnode.store.commands import Command
@@ -195,3 +197,28 @@ async def test_a_transaction_that_is_not_proposed_walks_its_trees_in_turns(
     answer = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
     assert (answer.status, len(json.loads(answer.body)["Results"] or ())) == (status, results)
     assert counted.most <= ROWS_MAX < counted.all
+
+
+@pytest.mark.parametrize(
+    ("worst", "status"), [("passing", 200), ("warning", 429), ("critical", 503)]
+)
+async def test_the_health_of_many_instances_is_found_in_turns(
+    tree, worst: str, status: int
+) -> None:
+    """It is what is told of each alone, and the worst of them, which stands in the middle."""
+    node, counted = tree
+    store, path = node.replica.store, "/v1/agent/health/service/"
+    ids = [f"s{number:03d}" for number in range(ROWS)]
+    registered = [Register("kvnode-0", checks=(Check("kvnode-0", "disk", "disk", "passing"),))]
+    for id_ in ids:
+        check = Check("kvnode-0", id_, "c", worst if id_ == "s200" else "passing", service_id=id_)
+        registered.append(Register("kvnode-0", None, Service("kvnode-0", id_, "web"), (check,)))
+    store.apply_batch(list(enumerate(registered, store.applied_index + 1)))
+    whole = b"[%b]" % b",".join([(await node.wire("GET", f"{path}id/{id_}")).body for id_ in ids])
+    bodies = {"": whole, "?pretty": prettify(whole), "?format=text": worst.encode()}
+    for query, body in bodies.items():
+        for is_known in (False, True):
+            answer = await measure(counted, partial(node.wire, "GET", f"{path}name/web{query}"))
+            assert (answer.status, answer.body) == (status, body)
+            assert counted.most <= ROWS_MAX
+            assert (counted.all < ROWS) == is_known

@@ -2,11 +2,23 @@
 
 from __future__ import annotations
 
+import sys
 import zlib
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from kvnode.http.messages import TEXT_TYPE, VARY, Refusal, Response, dump_json, json_answer
+from kvnode.http.items import ARRAY, PRETTY_ARRAY, Body
+from kvnode.http.lists import Listed
+from kvnode.http.messages import (
+    JSON_TYPE,
+    TEXT_TYPE,
+    VARY,
+    Refusal,
+    Response,
+    dump_json,
+    json_answer,
+)
+from kvnode.http.operations import Listing
 from kvnode.http.registry.filters import Filter
 from kvnode.http.registry.registry_json import agent_check_json, agent_service_json
 from kvnode.store.registry_reads import Registry
@@ -16,9 +28,12 @@ from kvnode.store.registry_records import (
     MEMBER_SERVICE,
     PASSING,
     WARNING,
+    Check,
     Service,
     fold,
 )
+from kvnode.store.store import Moment, Store
+from kvnode.store.view import View
 
 _MAINTENANCE: Final = "maintenance"
 _STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, _MAINTENANCE: 503}
@@ -32,6 +47,7 @@ class Asked(NamedTuple):
     datacenter: str
     name: str
     as_text: bool
+    pretty: bool
     wanted: Filter | None
     """Applied to each item of a list."""
 
@@ -84,10 +100,12 @@ def service_digest(document: Any) -> str:
     return f"{zlib.crc32(dump_json(document)):08x}{zlib.adler32(dump_json(document)):08x}"
 
 
-def _state(asked: Asked, service: Service, registry: Registry) -> dict[str, Any]:
+def _node_checks(asked: Asked, registry: Registry) -> list[Check]:
+    return [check for check in registry.checks_of(asked.node, "") if check.check_id != MEMBER_CHECK]
+
+
+def _state(service: Service, checks: list[Check]) -> dict[str, Any]:
     """Describe a service with the worst status of its checks and its node's."""
-    checks = registry.checks_of(asked.node, service.service_id)
-    checks += [c for c in registry.checks_of(asked.node, "") if c.check_id != MEMBER_CHECK]
     found = {_MAINTENANCE if check.type == _MAINTENANCE else check.status for check in checks}
     return {
         "AggregatedStatus": next((status for status in _WORST if status in found), PASSING),
@@ -102,28 +120,58 @@ def health_of_id(asked: Asked, registry: Registry) -> Response:
         raise Refusal(500, "Bad request: Missing serviceID")
     service = registry.service(asked.node, asked.name)
     if service is None:
-        reason = f"ServiceId {asked.name} not found"
-        return _told(asked, {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}, reason)
-    return _told(asked, _state(asked, service, registry), "")
+        missing = dump_json({"AggregatedStatus": CRITICAL, "Service": None, "Checks": None})
+        return _told(asked, f"ServiceId {asked.name} not found", missing)
+    own = registry.checks_of(asked.node, service.service_id)
+    state = _state(service, own + _node_checks(asked, registry))
+    return _told(asked, state["AggregatedStatus"], dump_json(state))
 
 
-def health_of_name(asked: Asked, registry: Registry) -> Response:
+def health_of_name(asked: Asked, _registry: Registry) -> Listing:
     """Read the worst status of all services of a name."""
     if not asked.name:
         raise Refusal(500, "Bad request: Missing service Name")
-    services = registry.services_named(asked.node, asked.name)
-    found = [_state(asked, service, registry) for service in services]
-    return _told(asked, found, "" if found else f"ServiceName {asked.name} Not Found")
+
+    def answer(listed: Listed) -> Response:
+        reasons = (*_WORST, f"ServiceName {asked.name} Not Found")
+        return _told(asked, reasons[listed.index], listed.body)
+
+    return Listing(_HealthOfName(asked), answer)
 
 
-def _told(asked: Asked, document: Any, missing: str) -> Response:
-    """Answer with the worst status as the code, as load balancers want it."""
-    states = document if isinstance(document, list) else [document]
-    statuses = {state["AggregatedStatus"] for state in states}
-    worst = next((status for status in _WORST if status in statuses), CRITICAL)
-    status = 404 if missing else _STATUS[worst]
-    reason = (missing or worst).encode("latin-1", "replace").translate(None, b"\r\n")
-    head = b"X-Consul-Reason: %b\r\n" % reason
+class _HealthOfName(NamedTuple):
+    """A ``lists.Question``. Its answer has no index: that number is the place of the worst status in
+    ``_WORST``, and behind its end if there is no such service.
+    """
+
+    asked: Asked
+
+    def moment(self, store: Store) -> Moment:
+        return store.moment
+
+    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
+        """It is never refused for its length: a load balancer would take that for a failure."""
+        body = Body(sys.maxsize, PRETTY_ARRAY if self.asked.pretty else ARRAY, "")
+        return body, self._steps(view.registry(), body)
+
+    def _steps(self, registry: Registry, body: Body) -> Iterator[int]:
+        asked, worst = self.asked, len(_WORST)
+        of_node = _node_checks(asked, registry)
+        yield worst
+        for service in registry.each_service_named(asked.node, asked.name):
+            if service is not None:
+                own = registry.checks_of(asked.node, service.service_id)
+                state = _state(service, own + of_node)
+                worst = min(worst, _WORST.index(state["AggregatedStatus"]))
+                if not asked.as_text:
+                    body.add(dump_json(state))
+            yield worst
+
+
+def _told(asked: Asked, reason: str, document: bytes) -> Response:
+    """Answer with the worst status as the code, as load balancers want it; any other reason is 404."""
+    status = _STATUS.get(reason, 404)
+    head = b"X-Consul-Reason: %b\r\n" % reason.encode("latin-1", "replace").translate(None, b"\r\n")
     if asked.as_text:
-        return Response(status, VARY + TEXT_TYPE + head, (missing or worst).encode())
-    return json_answer(document, status=status, head=head)
+        return Response(status, VARY + TEXT_TYPE + head, reason.encode())
+    return Response(status, VARY + JSON_TYPE + head, document)

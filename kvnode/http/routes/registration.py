@@ -38,7 +38,7 @@ from kvnode.store.results import Result
 from kvnode.store.store import Store
 from kvnode.store.view import View
 
-Shown = Callable[[Asked, Registry], Response]
+Shown = Callable[[Asked, Registry], Response | Listing]
 Members = Callable[[Asked, Registry], Iterator[Any]]
 """Yields names with what they stand for, and None where others may run."""
 
@@ -149,6 +149,7 @@ class RegistrationRoutes:
             _name(request),
             options.first("format") == "text"
             or request.headers.get("Accept", "").startswith("text/plain"),
+            options.pretty,
             parse_filter(expression, item) if expression else None,
         )
 
