@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from kvnode.acl.rules import Access, Rule
@@ -10,6 +11,8 @@ from kvnode.store.records import successor
 
 _NEVER_BY_DEFAULT: Final = frozenset({"acl"})
 """What ``default_policy = "allow"`` does not allow: it would give everybody the management of tokens."""
+_FEW_KEYS: Final = 1000
+"""So many are sooner judged one by one than the ranges of a large policy are found."""
 
 
 class _Names:
@@ -98,6 +101,13 @@ class Authorizer:
         if self._readable is None:
             self._readable = self._find_readable()
         return self._readable
+
+    def are_readable(self, keys: Sequence[bytes]) -> bytes:
+        """Return 1 for each key that may be read, and 0 for each other."""
+        if len(keys) <= _FEW_KEYS or self.takes_notes:
+            return bytes([self.allows("key", Access.READ, key) for key in keys])
+        bounds = [bound for each in self.readable_keys() for bound in each if bound is not None]
+        return bytes([bisect_right(bounds, key) & 1 for key in keys])
 
     def _find_readable(self) -> tuple[Range, ...]:
         names = self._names.get("key") or _Names()

@@ -59,9 +59,9 @@ class _Caller(NamedTuple):
 
 def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
     """Leave out what may not be seen of what a transaction found: in trees, or since it was judged."""
-    is_seen = [authorizer.allows("key", Access.READ, pair.key) for pair in outcome.pairs]
+    is_seen = authorizer.are_readable([pair.key for pair in outcome.pairs])
     records = [
-        found._replace(position=sum(is_seen[: found.position]))
+        found._replace(position=is_seen.count(1, 0, found.position))
         for found in outcome.records
         if to_read(found.record.one).is_met(authorizer)
     ]

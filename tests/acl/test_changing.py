@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
+from kvnode.acl.authorizer import Authorizer
 from kvnode.store.acl import AclWrite
 from kvnode.store.commands import Command
 from kvnode.store.idempotency import Idempotent
+from kvnode.store.kv import KvSet
 from tests.acl.conftest import Ruled
 
 MANAGES = 'acl = "write"\noperator = "write"'
@@ -99,3 +101,24 @@ async def test_a_session_that_this_node_does_not_know_yet_is_protected(
     answer = await ruled.ask("PUT", f"/v1/session/destroy/{made['ID']}", secret=secret)
     assert answer.status == 403
     assert ruled.node.replica.store.session(made["ID"]) is not None
+
+
+async def test_many_keys_of_a_transaction_are_not_judged_one_by_one(ruled, monkeypatch):
+    rules = """
+        key_prefix "t/" { policy = "write" }
+        key_prefix "t/01" { policy = "deny" }
+        key "t/0150" { policy = "read" }
+        key "t/0200" { policy = "deny" }
+    """
+    secret = (await ruled.token(rules))["SecretID"]
+    replica, asked, allows = ruled.node.replica, [], Authorizer.allows
+    keys = [f"t/{number:04d}" for number in range(1200)]
+    commands = [KvSet(key.encode(), b"") for key in keys]
+    replica.store.apply_batch(list(enumerate(commands, replica.next_index)))
+    replica.next_index += len(keys)
+    monkeypatch.setattr(Authorizer, "allows", lambda *args: asked.append(args) or allows(*args))
+    body = [{"KV": {"Verb": verb, "Key": "t/"}} for verb in ("delete", "get-tree")]
+    answer = await ruled.ask("PUT", "/v1/txn", json.dumps(body).encode(), secret)
+    told = [result["KV"]["Key"] for result in answer.json["Results"]]
+    assert told == [*keys[:100], "t/0150", *keys[201:]]
+    assert len(asked) < 10

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from kvnode.acl.documents import Grants, Policy, Role, Token, hashed, put, token_rows
-from kvnode.http.messages import prettify
+from kvnode.http.items import Body
+from kvnode.http.messages import dump_json, prettify
 from kvnode.replica.watches import Watches
 from kvnode.store.acl import AclWrite
 from kvnode.store.commands import Command
@@ -222,3 +223,40 @@ async def test_the_health_of_many_instances_is_found_in_turns(
             assert (answer.status, answer.body) == (status, body)
             assert counted.most <= ROWS_MAX
             assert (counted.all < ROWS) == is_known
+
+
+@pytest.mark.parametrize("query", ["", "?pretty"])
+@pytest.mark.parametrize("verb", ["delete", "check-not-exists"])
+async def test_the_results_of_a_tree_are_told_in_turns(
+    tree, monkeypatch: pytest.MonkeyPatch, verb: str, query: str
+) -> None:
+    """Whether the transaction writes or not."""
+    node, _ = tree
+    counted, add = Counted(), Body.add
+
+    def counting(body: Body, item: bytes) -> None:
+        counted.now += 1
+        add(body, item)
+
+    monkeypatch.setattr(Body, "add", counting)
+    operations = [
+        {"KV": {"Verb": verb, "Key": "none"}},
+        {"KV": {"Verb": "get-tree", "Key": "tree/"}},
+    ]
+    ask = partial(node.wire, "PUT", f"/v1/txn{query}", json.dumps(operations).encode())
+    answer = await measure(counted, ask)
+    assert counted.most <= 10 < ROWS == counted.all
+    entries = (await node.wire("GET", "/v1/kv/tree/?recurse")).json
+    assert (answer.status, answer.json["Results"]) == (200, [{"KV": each} for each in entries])
+    assert answer.body == (prettify(answer.body) if query else dump_json(answer.json))
+
+
+async def test_a_long_outcome_has_the_head_of_a_short_one(tree) -> None:
+    node, _ = tree
+    heads = []
+    for prefix in ("tree/00", "tree/"):
+        operations = [{"KV": {"Verb": verb, "Key": prefix}} for verb in ("set", "get-tree")]
+        answer = await node.wire("PUT", "/v1/txn", json.dumps(operations).encode())
+        assert int(answer.headers["x-kvnode-index"]) == node.replica.store.applied_index
+        heads.append(list(answer.headers))
+    assert heads[0] == heads[1]

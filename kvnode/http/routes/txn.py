@@ -2,13 +2,14 @@
 
 A transaction with an operation that writes goes through the log as one entry. One that only reads is a
 read, and so is one that is bound to fail whatever the data is: it is evaluated, since all of its failures
-are to be told, and nothing is proposed.
+are to be told, and nothing is proposed. The results of whole trees are told a little at a time.
 """
 
 from __future__ import annotations
 
+import asyncio
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Coroutine, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -16,10 +17,11 @@ from kvnode.acl.seen import judge_transaction
 from kvnode.go_json import Members, kind_of, load
 from kvnode.go_text import quote
 from kvnode.http import errors
+from kvnode.http.bodies import Stream
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import entry_json
 from kvnode.http.items import ARRAY, Body, Layout
-from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, dump_json
+from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, dump_json, prettify
 from kvnode.http.needs import by_data
 from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
@@ -27,7 +29,7 @@ from kvnode.http.query import Options
 from kvnode.http.registry import registration_bodies as bodies
 from kvnode.http.registry.members import TXN, TXN_KV, TXN_RECORD
 from kvnode.http.registry.registry_json import Json, check_json, node_json, service_json
-from kvnode.http.router import Route
+from kvnode.http.router import Route, RunRoute
 from kvnode.http.session_ids import canonical
 from kvnode.replica.facade import ReadView
 from kvnode.store.fields import checker
@@ -38,6 +40,7 @@ from kvnode.store.steps import Steps
 from kvnode.store.store import Moment, Store
 from kvnode.store.txn import WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.view import View
+from kvnode.turns import Share
 
 _VERBS: Final = {
     verb.name.lower().replace("_", "-"): verb for verb in Verb if verb is not Verb.UNKNOWN
@@ -53,14 +56,19 @@ _READ_HEAD: Final = (
 )
 _READ_TAIL: Final = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""'
 _RESULTS: Final = b'{"Results":['
+_NO_RESULTS: Final = b'{"Results":null,'
+_PAIRS_AT_ONCE: Final = 128
+"""An answer with more is told a little at a time."""
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 
 
 class TxnRoute:
     """The handler."""
 
-    def __init__(self, settings: HttpSettings) -> None:
+    def __init__(self, settings: HttpSettings, run_route: RunRoute) -> None:
         self._settings = settings
+        self._run_route = run_route
+        self._share = Share(settings.list_turn_s)
 
     def routes(self) -> tuple[Route, ...]:
         """Declare it."""
@@ -71,7 +79,7 @@ class TxnRoute:
         route = Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, summary=summary)
         return (route._replace(needs=by_data),)
 
-    def run(self, request: Request) -> Read | Write:
+    def run(self, request: Request) -> Read | Write | Coroutine[Any, Any, Response | Stream]:
         """Do several operations in one step: all of them, or none."""
         settings = self._settings
         gathered = _Gathered(settings)
@@ -88,7 +96,39 @@ class TxnRoute:
                 gathered.add(Members(item, "", "api.TxnOp"))
         except ValueError as error:
             raise Refusal(400, f"Failed to parse body: {error}") from error
-        return gathered.operation(request.options)
+        telling = gathered.telling(request.options)
+        operation = gathered.operation(telling, request.options)
+        if isinstance(operation, Write) and gathered.gets_tree:
+            return self._write_and_tell(request, operation, telling)
+        return operation
+
+    async def _write_and_tell(
+        self, request: Request, write: Write, telling: _Telling
+    ) -> Response | Stream:
+        """Have it written as any other, and tell a long outcome afterwards.
+
+        That is no list: it needs no store, and nothing may refuse it now that it has taken effect.
+        """
+        kept: list[Result] = []
+
+        def keep(result: Result) -> Response:
+            if len(_outcome(result).pairs) <= _PAIRS_AT_ONCE:
+                return write.answer(result)
+            kept.append(result)
+            return Response(200)
+
+        route = self.routes()[0]._replace(handler=lambda _request: Write(write.command, keep))
+        answer = await self._run_route(route, request)
+        if not kept:
+            return answer
+        body = Body(sys.maxsize, ARRAY, "")
+        for _ in telling.steps(_outcome(kept[0]), b"", body):
+            if not self._share.has_time():
+                body.gather()
+                await self._share.wait()
+        answer = _answer(_WRITE_HEAD % kept.pop().index, body.finish()[0])
+        await asyncio.sleep(0)  # to free the pairs took a part of this turn, and so would sending
+        return answer
 
 
 def _items(document: Any) -> list[Any]:
@@ -111,6 +151,7 @@ class _Gathered:
         """Operations that fail whatever the data is, and why. Their verb is ``UNKNOWN``."""
         self._refused: list[tuple[int, str]] = []
         self._writes = False
+        self.gets_tree = False
 
     def add(self, members: Members) -> None:
         """Take one operation; one that is none of the known kinds is skipped.
@@ -199,24 +240,27 @@ class _Gathered:
     def _append(self, op: TxnOp, *, writes: bool) -> None:
         self._ops.append(op)
         self._writes |= writes
+        self.gets_tree |= op.verb == Verb.GET_TREE
 
-    def operation(self, options: Options) -> Read | Write:
-        """Put it together.
+    def telling(self, options: Options) -> _Telling:
+        """Put it together."""
+        ops = tuple(self._ops)
+        reads = any(op.verb in _READING or op.record is not None for op in ops)
+        command = Txn(ops, self._settings.txn_read_bytes_max if reads else 0)
+        datacenter = self._settings.datacenter
+        return _Telling(command, self._doomed, tuple(self._refused), datacenter, options.pretty)
+
+    def operation(self, telling: _Telling, options: Options) -> Read | Write:
+        """Say what is to be done.
 
         Raises:
             Refusal: It only reads, and the options say how in a way that makes no sense.
         """
-        ops = tuple(self._ops)
-        reads = any(op.verb in _READING or op.record is not None for op in ops)
-        command = Txn(ops, self._settings.txn_read_bytes_max if reads else 0)
-        refused = tuple(self._refused)
-        telling = _Telling(command, self._doomed, refused, self._settings.datacenter)
-
+        command, refused = telling.command, telling.refused
         if self._writes and not refused and not self._doomed:
 
             def written(result: Result) -> Response:
-                assert isinstance(result.value, TxnOutcome), "what a transaction gives"
-                return _answer(_WRITE_HEAD % result.index, telling.body(result.value, b""))
+                return _answer(_WRITE_HEAD % result.index, telling.body(_outcome(result), b""))
 
             return Write(command, written)
 
@@ -229,7 +273,7 @@ class _Gathered:
             if refused:
                 return _answer(head, telling.body(TxnOutcome((), ()), tail))
             judge_transaction(store, command)
-            if any(op.verb in _TREES for op in ops):
+            if any(op.verb in _TREES for op in command.ops):
                 return Listing(_Evaluation(telling, tail), lambda made: _answer(head, made.body))
             return _answer(head, telling.body(store.evaluate(command), tail))
 
@@ -239,9 +283,14 @@ class _Gathered:
 # -- answering ------------------------------------------------------------------------------------
 
 
+def _outcome(result: Result) -> TxnOutcome:
+    assert isinstance(result.value, TxnOutcome), "what a transaction gives"
+    return result.value
+
+
 def _answer(head: bytes, body: bytes) -> Response:
     """Answer with results, 200, or with everything that failed, 409."""
-    return Response(200 if body.startswith(_RESULTS) else 409, head, body)
+    return Response(409 if body.startswith(_NO_RESULTS) else 200, head, body)
 
 
 class _Telling(NamedTuple):
@@ -252,6 +301,7 @@ class _Telling(NamedTuple):
     refused: tuple[tuple[int, str], ...]
     """Operations that cannot be: if there are any, only they are told."""
     datacenter: str
+    pretty: bool
 
     def layout(self, outcome: TxnOutcome, tail: bytes) -> Layout:
         """Return what stands around the results; a failure has none. ``tail``: further members."""
@@ -261,7 +311,7 @@ class _Telling(NamedTuple):
         ]
         if told:
             failed = dump_json([{"OpIndex": position, "What": what} for position, what in told])
-            return Layout(empty=b'{"Results":null,"Errors":%b%b}' % (failed, tail))
+            return Layout(empty=b'%b"Errors":%b%b}' % (_NO_RESULTS, failed, tail))
         closing = b'],"Errors":null%b}' % tail
         return Layout(_RESULTS, b",", closing, _RESULTS + closing)
 
@@ -270,6 +320,16 @@ class _Telling(NamedTuple):
         layout = self.layout(outcome, tail)
         results = b",".join(_results(outcome, self.datacenter))
         return layout.opening + results + layout.closing if results else layout.empty
+
+    def steps(self, outcome: TxnOutcome, tail: bytes, body: Body) -> Steps[None]:
+        """Tell it a result at a time."""
+        layout = body.layout = self.layout(outcome, tail)
+        if self.pretty and layout.opening == _RESULTS:
+            opening, _, closing = prettify(_RESULTS + b"0" + layout.closing).partition(b"0")
+            body.layout = Layout(opening, b",\n        ", closing, layout.empty, pretty=True)
+        for result in _results(outcome, self.datacenter):
+            body.add(result)
+            yield
 
 
 class _Evaluation:
@@ -294,10 +354,7 @@ class _Evaluation:
     def _steps(self, view: View, body: Body) -> Steps[None]:
         """Its answer has no index, so it does not matter what the steps yield."""
         outcome = yield from view.evaluating(self._telling.command)
-        body.layout = self._telling.layout(outcome, self._tail)
-        for result in _results(outcome, self._telling.datacenter):
-            body.add(result)
-            yield
+        yield from self._telling.steps(outcome, self._tail, body)
 
 
 def _results(outcome: TxnOutcome, datacenter: str) -> Iterator[bytes]:
