@@ -99,7 +99,10 @@ def level_of(value: object) -> int:
     """Return the level that a value and everything in it needs."""
     if not isinstance(value, tuple):
         return 0
-    needed = max(map(level_of, value), default=0)
+    needed = 0
+    for inner in value:
+        if isinstance(inner, tuple) and (level := level_of(inner)) > needed:
+            needed = level
     shape = _SHAPES.get(type(value))
     if shape is None:
         return needed
@@ -115,6 +118,12 @@ def as_written(value: Any) -> Any:
     """
     if not isinstance(value, tuple):
         return value
+    if type(value) is tuple:
+        for inner in value:
+            if isinstance(inner, tuple):
+                break
+        else:
+            return value  # there may be thousands of these
     shape = _SHAPES.get(type(value))
     size = len(value)
     if shape is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -47,11 +48,14 @@ _FIND: Final = (
     Rule("service", "", True, Access.READ),
 )
 """What identities may do: find all services."""
+_PLAIN_SECRET: Final = re.compile(rb'"secret":"(\w+)"')
 
 
-_REMEMBERED_MAX: Final = 16 * 1024
-"""Characters of a text whose rules are remembered: each login makes a node read everybody's anew."""
-_parse_remembered = lru_cache(maxsize=256)(parse_rules)
+_SHORT_MAX: Final = 16 * 1024
+"""Characters. Rules are remembered, since each login makes a node read everybody's anew: those of many short
+texts, and of a few long ones."""
+_parse_short = lru_cache(maxsize=256)(parse_rules)
+_parse_long = lru_cache(maxsize=8)(parse_rules)
 
 
 def rules_of(source: Source, token: Token, datacenter: str) -> Iterator[Rule]:
@@ -67,7 +71,7 @@ def _granted(source: Source, grants: Grants, datacenter: str) -> Iterator[Rule]:
     for policy_id in grants.policies:
         policy = find_policy(source, policy_id)
         if policy is not None and datacenter in (policy.datacenters or (datacenter,)):
-            parse = _parse_remembered if len(policy.rules) <= _REMEMBERED_MAX else parse_rules
+            parse = _parse_short if len(policy.rules) <= _SHORT_MAX else _parse_long
             yield from parse(policy.rules)
     for name, *datacenters in grants.services:
         if datacenter not in (datacenters or (datacenter,)):
@@ -102,19 +106,15 @@ def find_all(source: Source, kind: type[D], since: str = "") -> Iterator[D]:
         yield from_row(kind, row)
 
 
-def find_mentioning(source: Source, kind: type[D], text: str) -> Iterator[D]:
-    """Yield those of a kind that may have a member with this text: only they are read in full."""
-    mark = json.dumps(text).encode()
-    for row in read_acl_rows(source, KINDS[kind]):
-        if mark in row.document:
-            yield from_row(kind, row)
-
-
 def find_named(source: Source, kind: type[N], name: str) -> N | None:
     """Return the policy or role with a name, the built-in one included. All are looked at."""
     if name == MANAGEMENT.name and isinstance(MANAGEMENT, kind):
         return MANAGEMENT
-    return next((each for each in find_mentioning(source, kind, name) if each.name == name), None)
+    mark = json.dumps(name).encode()  # only those that mention it are read in full
+    for row in read_acl_rows(source, KINDS[kind]):
+        if mark in row.document and (found := from_row(kind, row)).name == name:
+            return found
+    return None
 
 
 def find_by_secret(source: Source, secret: str) -> Token | None:
@@ -123,6 +123,19 @@ def find_by_secret(source: Source, secret: str) -> Token | None:
     token = None if row is None else find(source, Token, row.document.decode())
     # A restore may bring the former secret of a token that was made anew.
     return token if token is not None and token.secret == secret else None
+
+
+def find_logged_in(source: Source, method: str) -> Iterator[tuple[str, str]]:
+    """Yield accessor and secret of the tokens that an auth method gave.
+
+    There may be thousands, so they are not decoded: ``to_document`` has one spelling, and within a text each
+    quote is escaped.
+    """
+    mark = b'"auth_method":' + json.dumps(method).encode()
+    for row in read_acl_rows(source, KINDS[Token]):
+        if mark in row.document:
+            plain = _PLAIN_SECRET.search(row.document)
+            yield row.row_id, plain[1].decode() if plain else from_row(Token, row).secret
 
 
 def has_rules(source: Source) -> bool:

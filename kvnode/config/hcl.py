@@ -20,16 +20,19 @@ from typing import Any, Final, NoReturn
 
 _TOKEN: Final = re.compile(
     r"""
-    (?P<skipped> \s+ | (?:\#|//)[^\n]* | /\*.*?\*/ )
+    (?> \s* (?: (?: (?:\#|//)[^\n]* | /\*.*?\*/ ) \s* )* )
+    (?: (?P<sign> [=,{}\[\]] )
+    | (?P<word> [^\W\d][\w.-]* )
     | (?P<heredoc> <<(?P<dash>-?)(?P<mark>\w+)\r?\n
         (?P<body>(?:[^\n]*\n)*?) (?P<indent>[^\S\n]*)(?P=mark)\r?(?=\n|\Z) )
-    | (?P<text> " (?: \$\{[^{}]*\} | \\[^\n] | [^"\\\n] )*+ " )
+    | (?P<text> " (?: \$\{[^{}]*\} | \\[^\n] | [^"\\\n][^"\\\n$]* )*+ " )
     | (?P<number> -? (?: 0[xX][0-9a-fA-F]+ | \d+(?:\.\d+)?(?:[eE][+-]?\d+)? ) (?![\w.]) )
-    | (?P<word> [^\W\d][\w.-]* )
-    | (?P<sign> [=,{}\[\]] )
+    | (?P<end> \Z )
+    | (?P<unreadable> ) )
     """,
     re.DOTALL | re.VERBOSE,
 )
+"""One token, behind any space and comments. It always matches; the last group names its kind."""
 _PIECE: Final = re.compile(
     r"\$\{[^{}]*\} | \\(?: ([0-7]{3}) | x([0-9a-fA-F]{2}) | u([0-9a-fA-F]{4}) | U([0-9a-fA-F]{8}) | (.) )",
     re.VERBOSE,
@@ -58,7 +61,7 @@ class _Parser:
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._at = 0
+        self._tokens = _TOKEN.finditer(text)
         self._advance()
 
     def members(self, end: str) -> dict[str, Any]:
@@ -85,12 +88,12 @@ class _Parser:
     def _names(self) -> list[str]:
         names = []
         while self._kind in ("word", "text"):
-            names.append(self._value() if self._kind == "text" else self._match[0])
+            names.append(self._value() if self._kind == "text" else self._match["word"])
             self._advance()
         return names
 
     def _any(self) -> Any:
-        if self._kind in _VALUES or (self._kind == "word" and self._match[0] in ("true", "false")):
+        if self._kind in _VALUES or self._match["word"] in ("true", "false"):
             value = self._value()
             self._advance()
             return value
@@ -112,7 +115,8 @@ class _Parser:
         """The value of the token ahead."""
         match self._kind:
             case "text":
-                return _PIECE.sub(self._unescaped, self._match[0][1:-1])
+                text = self._match["text"][1:-1]
+                return _PIECE.sub(self._unescaped, text) if "\\" in text else text
             case "heredoc":
                 body, indent = self._match["body"], self._match["indent"]
                 lines = body.split("\n")
@@ -120,9 +124,9 @@ class _Parser:
                     return "\n".join(line[len(indent) :] for line in lines)
                 return body
             case "number":
-                return _number(self._match[0])
+                return _number(self._match["number"])
             case _:
-                return self._match[0] == "true"
+                return self._match["word"] == "true"
 
     def _unescaped(self, piece: re.Match[str]) -> str:
         octal, *hexadecimal, letter = piece.groups()
@@ -140,28 +144,23 @@ class _Parser:
         self._advance()
 
     def _advance(self) -> None:
-        while self._at < len(self._text):
-            match = _TOKEN.match(self._text, self._at)
-            if match is None:
-                self._start = self._at
-                self._fail(_UNREADABLE.get(self._text[self._at : self._at + 2], _UNREADABLE_TEXT))
-            self._start, self._at = match.span()
-            if match["skipped"] is None:
-                self._match = match
-                kind = next(kind for kind in _KINDS if match[kind] is not None)
-                self._kind = match[0] if kind == "sign" else kind
-                return
-        self._start, self._kind = self._at, _END
+        match = self._match = next(self._tokens)
+        kind = match.lastgroup
+        self._kind = match["sign"] if kind == "sign" else kind
+        if kind == "unreadable":
+            self._fail(_UNREADABLE.get(self._text[match.end() :][:2], _UNREADABLE_TEXT))
 
     def _fail(self, why: str) -> NoReturn:
-        line = self._text.count("\n", 0, self._start) + 1
-        column = self._start - self._text.rfind("\n", 0, self._start)
+        start = self._match.start(self._match.lastindex or 0)
+        line = self._text.count("\n", 0, start) + 1
+        column = start - self._text.rfind("\n", 0, start)
         raise ValueError(f"{why}: line {line} column {column}")
 
 
 def _joined(before: Any, value: Any) -> Any:
     if isinstance(before, list) and isinstance(value, list | dict):
-        return [*before, *(value if isinstance(value, list) else [value])]
+        before += value if isinstance(value, list) else [value]  # a copy for each would be slow
+        return before
     return [before, value] if isinstance(before, dict) and isinstance(value, dict) else value
 
 
@@ -170,7 +169,6 @@ _UNREADABLE: Final = {
     "<<": "a <<MARK is not closed by a line MARK",
 }
 _UNREADABLE_TEXT: Final = "this is no HCL, or a text that is not closed on its line"
-_KINDS: Final = ("heredoc", "text", "number", "word", "sign")
 
 
 def _number(text: str) -> int | float:

@@ -8,8 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.acl import authorizer, directory
-from kvnode.acl.documents import Policy, Role, Token, put
+from kvnode.acl.documents import Grants, Policy, Role, Token, put
 from kvnode.acl.rules import Access, Rule
+from kvnode.config.hcl import parse_hcl
 from kvnode.http.routes import login
 from kvnode.store.acl import AclWrite
 from kvnode.store.store import Store
@@ -66,11 +67,16 @@ def test_lengths_of_prefixes_are_not_sorted_for_each_rule(monkeypatch: pytest.Mo
     assert len(sorts) == 2
 
 
-def test_an_auth_method_is_deleted_without_reading_the_tokens_of_others(
+def test_an_auth_method_is_deleted_without_decoding_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     tokens = [Token(f"id-{number}", f"s{number}", auth_method="other") for number in range(50)]
     tokens += [Token("own", "s", auth_method="gone"), Token("similar", "t", "gone")]
+    tokens += [
+        Token("longer", "u", auth_method="gone-too"),
+        Token("quoting", "v", '","auth_method":"gone"'),
+        Token("quoting-own", "w", '","secret":"x"', auth_method="gone"),
+    ]
     store = Store(MemoryEngine())
     store.apply_batch([(1, AclWrite(0, tuple(map(put, tokens))))])
     decode = Mock(wraps=directory.from_row)
@@ -78,5 +84,18 @@ def test_an_auth_method_is_deleted_without_reading_the_tokens_of_others(
     monkeypatch.setattr(login.bodies, "wanted_name", lambda *_: "gone")
     routes = Mock(_rows=Mock(change=lambda plan: plan(store.engine)))
     change: Any = login.LoginRoutes.delete_method(routes, Mock())
-    assert change.removals == [("auth-method", "gone"), ("token", "own"), ("secret", "s")]
-    assert decode.call_count == 2
+    own = [("token", "own"), ("secret", "s"), ("token", "quoting-own"), ("secret", "w")]
+    assert change.removals == [("auth-method", "gone"), *own]
+    assert decode.call_count == 0
+
+
+def test_a_long_policy_is_not_read_anew_for_each_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    text = "".join([f'key "long/{number}" {{ policy = "read" }}\n' for number in range(1000)])
+    store = Store(MemoryEngine())
+    store.apply_batch([(1, AclWrite(0, (put(Policy("p", "long", rules=text)),)))])
+    parse = Mock(wraps=parse_hcl)
+    monkeypatch.setattr("kvnode.acl.rules.parse_hcl", parse)
+    for name in "abc":
+        token = Token(name, name, grants=Grants(("p",)))
+        assert len(list(directory.rules_of(store.engine, token, "dc1"))) == 1000
+    assert parse.call_count == 1

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import cProfile
+import pstats
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -84,3 +86,11 @@ def test_any_text_is_read_or_refused(text: str) -> None:
 def test_a_long_text_that_is_not_closed_costs_little() -> None:
     with pytest.raises(ValueError, match="not closed"):
         parse_hcl('a = "' + "${x}" * 50_000)
+
+
+def test_a_block_takes_few_calls() -> None:
+    """A policy may have thousands, and is read in one turn of the loop."""
+    with cProfile.Profile() as profile:
+        members = parse_hcl('key "a" {\n  policy = "read"\n}\n' * 100)
+    assert len(members["key"]) == 100
+    assert pstats.Stats(profile).total_calls < 100 * 40

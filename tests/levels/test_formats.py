@@ -68,6 +68,8 @@ def test_a_value_needs_what_it_uses() -> None:
 @pytest.mark.usefixtures("declared")
 def test_new_fields_that_say_nothing_are_not_written() -> None:
     assert as_written(Old("a")) == ("a", 1)
+    plain = ("a", 1)
+    assert as_written(plain) is plain, "thousands of them are not copied"
     assert as_written(Old("a", weight=3)) == ("a", 1, 3)
     assert as_written(Old("a", height=3)) == ("a", 1, 0, 3)
     assert as_written(Holder((Old("a"),))) == ((("a", 1),), None)

@@ -13,9 +13,10 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.directory import find, find_all, find_mentioning, find_named
+from kvnode.acl.directory import find, find_all, find_logged_in, find_named
 from kvnode.acl.documents import (
     KINDS,
+    SECRET,
     AuthMethod,
     BindingRule,
     Grants,
@@ -251,9 +252,8 @@ class LoginRoutes:
                 for rule in find_all(engine, BindingRule)
                 if rule.method == name
             ]
-            for token in find_mentioning(engine, Token, name):
-                if token.auth_method == name:
-                    rows += rows_of(token)
+            for accessor, secret in find_logged_in(engine, name):
+                rows += (KINDS[Token], accessor), (SECRET, secret)
             return Change((), rows, lambda _: True)
 
         return self._rows.change(plan)
