@@ -192,6 +192,15 @@ class Runner:
             operation.ask(self._replica, self._doing(operation, respond, secret))
         return None
 
+    def answer_now(self, operation: Operation, respond: Respond, secret: str) -> bool:
+        """Begin to answer within this call, if it is a read that waits for nothing. False: use ``start``."""
+        if not isinstance(operation, Read) or operation.watch is not None:
+            return False
+        view = self._replica.read_now(operation.options.consistency)
+        if view is not None:
+            self._read(operation, respond, secret, view, None)
+        return view is not None
+
     def _write(
         self, access: AccessControl, secret: str, write: Write, command: Command, respond: Respond,
         *, is_sure: bool = False,

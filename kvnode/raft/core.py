@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from kvnode.bounds import APPEND_BYTES_MAX, APPEND_ENTRIES_MAX
 from kvnode.raft.log import RaftLog, entry_bytes
@@ -30,6 +30,9 @@ from kvnode.raft.types import (
 
 Tracer = Callable[[str, dict[str, Any]], None]
 """Hears each change of state: a past-tense name and plain values. Must not call back."""
+
+_new: Final = tuple.__new__
+"""Makes a named tuple in half the time."""
 
 
 class Randomness(Protocol):
@@ -320,7 +323,7 @@ class Core:
         """Leader: append new entries of the current term. Returns the last one's position."""
         assert self.role is Role.LEADER
         for kind, data in items:
-            entry = Entry(Index(self.log.last_index + 1), self.term, kind, data)
+            entry = _new(Entry, (self.log.last_index + 1, self.term, kind, data))
             self.log.append(entry)
             self.uncommitted_bytes += entry_bytes(entry)
         return self.log.last

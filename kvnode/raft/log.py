@@ -11,10 +11,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter
+from typing import Final
 
 from kvnode.bounds import ENTRY_OVERHEAD
 from kvnode.errors import InvariantBroken
 from kvnode.raft.types import Entry, EntryKind, Index, LogId, Membership, Term
+
+_MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 
 
 def entry_bytes(entry: Entry) -> int:
@@ -207,7 +210,7 @@ class RaftLog:
 
     def _count_in(self, entry: Entry) -> None:
         self.bytes += len(entry.data) + ENTRY_OVERHEAD
-        if entry.kind == EntryKind.MEMBERSHIP:
+        if entry.kind == _MEMBERSHIP:
             self._memberships.append((entry.index, Membership.decode(entry.data)))
 
     def commit_to(self, index: Index) -> bool:

@@ -7,7 +7,7 @@ request down here. A completion is called exactly once, never from inside the ca
 from __future__ import annotations
 
 from enum import Enum
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
@@ -37,6 +37,9 @@ class ReadView(NamedTuple):
     last_contact_ms: int
     """Milliseconds since a leader was last heard; 0 on the leader and for linearizable reads. A
     node that never heard one counts from its start."""
+
+
+LINEARIZABLE: Final = ReadView(known_leader=True, last_contact_ms=0)
 
 
 class MemberStatus(NamedTuple):
@@ -208,6 +211,10 @@ class ReplicaFacade(Protocol):
 
     def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
         """Wait until this node's store may be read; read it inside ``done``, synchronously."""
+        ...
+
+    def read_now(self, consistency: Consistency) -> ReadView | None:
+        """Return the permission that ``read`` gives, if it would wait for nothing: stale, or by a lease."""
         ...
 
     def renew_session(self, session_id: str, done: Done[Session]) -> None:

@@ -176,7 +176,7 @@ class Parts(Node):
         self.preparer = Preparer(
             self, lambda: self.applier.is_busy or self.applier.is_replacing_store
         )
-        self.intake = Intake(self, self.pending, self.contact, self.applier.apply_soon)
+        self.intake = Intake(self, self.pending, self.contact, self.applier.apply_soon, self.lease)
         self.book = AddressBook()
         self.leader_clock = LeaderClock(self)
         propose_here = partial(self.intake.write, local_only=True)
@@ -281,6 +281,7 @@ class Parts(Node):
         self.transfer_leadership = self.leadership.transfer
         self.join = self.invitations.join
         self.write, self.read = self.intake.write, self.intake.read
+        self.read_now = self.intake.read_now
         self.pods = partial(pods.ask, self, self.book, self.read)
         self.pod_values = partial(pods.ask_values, self, self.pods)
         self.stop = self.departure.begin

@@ -96,6 +96,7 @@ class FakeReplica:
         self.write_error: KvnodeError | None = None
         self.read_error: KvnodeError | None = None
         self.view = ReadView(True, 0)
+        self.view_now: ReadView | None = None
         self.stale_view = ReadView(True, 0)
         self.commands: list[Command] = []
         self.reads: list[Consistency] = []
@@ -217,6 +218,9 @@ class FakeReplica:
             self._complete(lambda: done(None, self.read_error))
         else:
             self._complete(lambda: done(self.stale_view if stale else self.view, None))
+
+    def read_now(self, consistency: Consistency) -> ReadView | None:
+        return self.view_now
 
     def status(self) -> Status:
         return self.state

@@ -271,7 +271,11 @@ class Bench:
             def may_read(view: ReadView | None, error: KvnodeError | None) -> None:
                 done(None if view is None else look(replica.store), error)
 
-            replica.read(consistency, may_read)
+            # As over HTTP, where only the first request of a turn is answered at once.
+            if self._numbers % 2 and replica.read_now(consistency) is not None:
+                replica.scheduler.call_soon(done, look(replica.store), None)
+            else:
+                replica.read(consistency, may_read)
 
         self.ask(client, node, text, send, answered)
 

@@ -149,4 +149,7 @@ def _released_replica() -> type[Any]:
         def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
             super().read(old_facade.Consistency(consistency.value), done)
 
+        def read_now(self, _consistency: Consistency) -> None:
+            return None
+
     return ReleasedReplica

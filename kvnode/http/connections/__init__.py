@@ -7,7 +7,7 @@ requests are read together and their answers sent together (``batches``).
 
 ``app`` stands on aiohttp and serves every route. Two kinds of body exist only there: an answer in chunks,
 which are sent as the client takes them (``streams``), and a request that is received into a file
-(``uploads``). Requests with long bodies share each turn of the loop with everybody else (``http.turns``).
+(``uploads``). Requests with long bodies share each turn of the loop with everybody else (``kvnode.turns``).
 
 Both count what they hold in one ``Gate``, and both get their answers from one ``Runner``, so that a client
 cannot tell them apart.

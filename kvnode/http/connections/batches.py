@@ -27,7 +27,7 @@ class Batches:
         """Take the loop's ``call_soon``."""
         self._call_soon = call_soon
         self._steps: deque[tuple[Callable[[], None], Callable[[], None]]] = deque()
-        self._is_due = False
+        self.is_due = False
         self.is_worthwhile = False
         """Whether the last batch was a large one: the next requests will come together as well."""
 
@@ -38,13 +38,17 @@ class Batches:
         it would wait forever, or take the next one for it.
         """
         self._steps.append((step, abort))
-        if not self._is_due:
-            self._is_due = True
+        self.begin()
+
+    def begin(self) -> None:
+        """Let the next turn do what is added until then."""
+        if not self.is_due:
+            self.is_due = True
             self._call_soon(self._run)
 
     def gathers(self, waiting: int) -> bool:
         """Whether an answer should go with those of others, of which ``waiting`` are in progress."""
-        return self._is_due or waiting > _FEW
+        return self.is_due or waiting > _FEW
 
     def _run(self) -> None:
         steps = self._steps
@@ -59,6 +63,6 @@ class Batches:
                     abort()
                     raise
         finally:  # also after a step that failed: it must not take the others with it
-            self._is_due = bool(steps)
+            self.is_due = bool(steps)
             if steps:
                 self._call_soon(self._run)

@@ -505,7 +505,11 @@ class Connection(asyncio.Protocol):
             respond = exchange.respond
             if b"pretty" in query and parse_options(query).pretty:
                 respond = exchange.respond_prettified
-            exchange.parked = hub.runner.start(operation, respond, stamp, secret)
+            is_alone = gate.requests == 1 and not hub.batches.is_due
+            if is_alone and hub.runner.answer_now(operation, respond, secret):
+                hub.batches.begin()  # whoever else comes in this turn takes the usual way
+            else:
+                exchange.parked = hub.runner.start(operation, respond, stamp, secret)
         except Exception as error:  # a bug must cost one request, not the connection
             if exchange.response is not None:
                 raise  # the answer itself could not be sent

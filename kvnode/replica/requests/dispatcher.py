@@ -11,7 +11,7 @@ from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index
 from kvnode.replica.codec import MAY_BE_NEW, encode
-from kvnode.replica.facade import ReadView
+from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import Node
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_deletions import LargeDeletions
@@ -46,7 +46,6 @@ WAITED_FOR_MAX: Final = 256
 _FEW: Final = 3
 """So many requests do not wait for others."""
 _GATHERING_TURNS_MAX: Final = 4
-_LINEARIZABLE: Final = ReadView(known_leader=True, last_contact_ms=0)
 
 
 class _Arrivals:
@@ -337,4 +336,4 @@ class Dispatcher:
     def answer_reads(self) -> None:
         """Answer the reads for which the store has caught up."""
         for read in self._pending.take_readable(Index(self._node.store.applied_index)):
-            self._pending.finish(read, _LINEARIZABLE)
+            self._pending.finish(read, LINEARIZABLE)

@@ -16,7 +16,8 @@ from kvnode.errors import (
 from kvnode.ports import Done, Hello
 from kvnode.replica.codec import encode
 from kvnode.replica.contact import LeaderContact
-from kvnode.replica.facade import Consistency, ReadView
+from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
+from kvnode.replica.lease import LeaderLease
 from kvnode.replica.node import Node
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
 from kvnode.store.commands import Command, adds_data
@@ -35,6 +36,7 @@ class Intake:
         pending: PendingRequests,
         contact: LeaderContact,
         apply_soon: Callable[[], None],
+        lease: LeaderLease,
     ) -> None:
         """Put what comes in into the queues of ``pending``.
 
@@ -44,6 +46,7 @@ class Intake:
         self._pending = pending
         self._contact = contact
         self._apply_soon = apply_soon
+        self._lease = lease
         self.closing = False
         """The node is about to stop: open requests are finished, new ones refused (RC-57)."""
 
@@ -100,14 +103,27 @@ class Intake:
         """Wait until the store may be read; see ``ReplicaFacade.read``."""
         node = self._node
         if consistency is _STALE:
-            age_ms = self._contact.age_ms(node.is_leader)
-            view = ReadView(node.raft.leader_id is not None, age_ms)
             self._apply_soon()  # its turn comes before the answer
-            node.scheduler.call_soon(done, view, None)
+            node.scheduler.call_soon(done, self._stale_view(), None)
         else:
             deadline = node.scheduler.time() + node.patience_s
             by_lease = consistency is _DEFAULT
             self._admit(ReadRequest(done, deadline, by_lease=by_lease))
+
+    def read_now(self, consistency: Consistency) -> ReadView | None:
+        """See ``ReplicaFacade.read_now``."""
+        node = self._node
+        if consistency is _STALE:
+            view = self._stale_view()
+        elif consistency is _DEFAULT and self._lease.holds() and not (node.stopped or self.closing):
+            view = LINEARIZABLE
+        else:
+            return None
+        return view if node.store.applied_index >= node.raft.log.commit_index else None
+
+    def _stale_view(self) -> ReadView:
+        node = self._node
+        return ReadView(node.raft.leader_id is not None, self._contact.age_ms(node.is_leader))
 
     def serve_read_index(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         """A follower forwards reads: answer with the read index."""

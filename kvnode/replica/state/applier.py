@@ -44,6 +44,8 @@ LATER_MAX: Final = 64
 BEHIND_SAVE_MAX: Final = 128
 """The same while newer entries are on their way to its disk: the leader waits for those."""
 
+_COMMAND: Final = int(EntryKind.COMMAND)
+
 
 class Applier:
     """One node's way from the log to the store."""
@@ -182,7 +184,7 @@ class Applier:
                 yield from self._run(committed[first:at], batch, membership_changed)
                 batch, first, size, membership_changed = [], at, 0, False
             size += len(data)
-            if kind != EntryKind.COMMAND:
+            if kind != _COMMAND:
                 batch.append((index, None))
                 membership_changed |= kind == EntryKind.MEMBERSHIP
                 continue
