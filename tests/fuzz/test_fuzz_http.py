@@ -19,7 +19,6 @@ import pytest
 
 from kvnode.go_text import parse_duration_ns, parse_uint, quote
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.http.connections.fast import Connection
 from kvnode.http.connections.heads import read_block
 from kvnode.http.golang import encode_query, parse_query
 from kvnode.http.messages import Response, header_pairs
@@ -169,13 +168,13 @@ def chunked(rng: random.Random, body: bytes) -> bytes:
     return b"".join(parts) + b"0\r\n\r\n"
 
 
-def stream(rng: random.Random) -> bytes:
+def stream(rng: random.Random) -> list[bytes]:
     """What one client sends in all."""
     requests = [request(rng) for _ in range(rng.choice((1, 1, 2, 3, 6)))]
     if rng.random() < 0.6:
         at = rng.randrange(len(requests))
         requests[at] = mutate(rng, requests[at], requests)
-    return b"".join(requests)
+    return requests
 
 
 def pieces(rng: random.Random, data: bytes) -> list[bytes]:
@@ -279,14 +278,14 @@ class Shell:
         self.hub = self.server._hub
         self.hub.start()
 
-    async def talk(self, parts: list[bytes]) -> Told:
+    async def talk(self, parts: list[bytes], *, is_patient: bool = False) -> Told:
         """Deliver the pieces, then the end; return what was answered and stored."""
         self.replica.commands.clear()
         socket = Socket()
-        socket.protocol = self.hub.make_connection()
+        first = socket.protocol = self.hub.make_connection()
         socket.protocol.connection_made(socket)
         for part in parts:
-            if not socket.reading:
+            if is_patient or not socket.reading:
                 await self.turns(socket)
             await asyncio.sleep(0)
             if socket.closed:
@@ -298,7 +297,7 @@ class Shell:
         await self.turns(socket)
         socket.close()
         await self.turns(socket)
-        is_lean = isinstance(socket.protocol, Connection)
+        is_lean = socket.protocol is first
         stored = [nameless(command) for command in self.replica.commands]
         return Told(bytes(socket.written), stored, is_lean)
 
@@ -359,12 +358,17 @@ def run_connections(seed: int, cases: int) -> None:
 
         async def one(rng: random.Random) -> None:
             nonlocal stored, lean_only
-            data = stream(rng)
+            requests = stream(rng)
+            data = b"".join(requests)
             whole = await lean.talk([data])
             split = await lean.talk(pieces(rng, data))
             other = await full.talk([data]) if rng.random() < 0.3 else whole
+            # Only where a client waits for its answers a connection may go back to the lean shell.
+            parts = [part for each in requests for part in pieces(rng, each)]
+            patient = await lean.talk(parts, is_patient=True) if len(requests) > 2 else whole
             shown = f"{data[:1500]!r}"
-            for told in (whole, split, other):
+            assert agree(whole, patient), f"waiting changed what is stored: {shown}"
+            for told in (whole, split, other, patient):
                 check(told, shown, bodiless=b"HEAD" in data)
             stored += len(whole.stored)
             lean_only += whole.is_lean
@@ -465,7 +469,7 @@ def parse_case(rng: random.Random) -> None:
             check_command(found.command)
             assert len(getattr(found.command, "key", b"")) <= SETTINGS.key_bytes_max
         case Read():
-            assert len(found.answer.args[0]) <= SETTINGS.key_bytes_max
+            assert len(resolve(method, path, raw_query)) - len(prefix) <= SETTINGS.key_bytes_max
             assert 0 < found.options.wait_s <= 600
             assert 0 <= found.options.index < 2**64
 

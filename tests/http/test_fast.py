@@ -47,6 +47,70 @@ async def test_kv_requests_take_the_lean_path_and_others_do_not(node: Node) -> N
     assert node.server.recorder.fast == 2
 
 
+STATUS = request("GET", "/v1/status/leader")
+SESSION = request("PUT", "/v1/session/create", b'{"Name": "n"}')
+CHUNKED = (
+    request("PUT", "/v1/txn", None, b"Transfer-Encoding: chunked\r\n") + b"2\r\n[]\r\n0\r\n\r\n"
+)
+
+
+@pytest.mark.parametrize(
+    ("pieces", "settings", "comes_back"),
+    [
+        ([STATUS], {}, True),
+        ([STATUS], {"client_connections_max": 1, "http_connections_max": 1}, True),
+        ([SESSION[:-13], SESSION[-13:]], {}, True),
+        ([STATUS], {"fast_path": False}, False),
+        ([STATUS[:30], STATUS[30:]], {}, False),
+        ([CHUNKED], {}, False),
+    ],
+)
+async def test_a_connection_comes_back_for_keys_if_it_is_known_where_requests_end(
+    start: Start, pieces: list[bytes], settings: dict, comes_back: bool
+) -> None:
+    node = await start(**settings)
+    reader, writer = await node.connect()
+    for number in range(3):
+        for piece in pieces:
+            writer.write(piece)
+            for _ in range(5):
+                await asyncio.sleep(0)
+        assert (await read_answer(reader)).status == 200
+        await until(lambda: all(each._is_idle() for each in node.server._web_server.connections))
+        writer.write(request("PUT", "/v1/kv/a", b"%d" % number))
+        assert (await read_answer(reader)).body == b"true"
+        assert node.server.gate.connections == 1
+    assert node.server.recorder.fast == (3 if comes_back else 0)
+    writer.close()
+    await until(lambda: not node.server.gate.connections)
+    assert (await talk(node, request("GET", "/kv/a")))[0].body == b"2"
+
+
+async def test_what_looks_like_a_request_inside_a_head_or_a_body_is_none(node: Node) -> None:
+    inner = request("PUT", "/v1/kv/a", b"1")
+    for before in (request("PUT", "/v1/event/fire/e", inner)[: -len(inner)], STATUS[:-2] + b"X: "):
+        reader, writer = await node.connect()
+        writer.write(STATUS)
+        await read_answer(reader)
+        for piece in (before, inner):
+            writer.write(piece)
+            for _ in range(10):
+                await asyncio.sleep(0)
+        await read_answer(reader)
+        writer.close()
+    assert (await talk(node, request("GET", "/kv/a")))[0].status == 404
+
+
+async def test_one_read_of_a_turn_is_answered_at_once_where_the_replica_allows_it(
+    node: Node,
+) -> None:
+    await talk(node, request("PUT", "/v1/kv/a", b"1"))
+    node.replica.view_now = node.replica.view
+    answers = await talk(node, request("GET", "/v1/kv/a?raw") * 3, 3)
+    assert [answer.body for answer in answers] == [b"1"] * 3
+    assert len(node.replica.reads) == 2
+
+
 async def test_the_lean_path_can_be_turned_off(start: Start) -> None:
     node = await start(fast_path=False)
     assert (await talk(node, request("PUT", "/v1/kv/a", b"1")))[0].body == b"true"

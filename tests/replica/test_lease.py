@@ -51,6 +51,26 @@ def test_a_leader_answers_alone_until_its_lease_ends() -> None:
     assert not late.calls
 
 
+def test_a_read_needs_no_turn_under_a_lease_once_all_is_applied() -> None:
+    found = cluster(read_mode="lease")
+    leader, follower = (machine.replica for machine in found.machines[:2])
+    assert leader.read_now(Consistency.DEFAULT) == (True, 0)
+    assert leader.read_now(Consistency.CONSISTENT) is None
+    assert follower.read_now(Consistency.DEFAULT) is None
+    assert follower.read_now(Consistency.STALE).known_leader
+    leader.applier.loading = True
+    found.machines[0].write(b"a")
+    found.until(lambda: leader.raft.log.commit_index > leader.store.applied_index)
+    assert leader.read_now(Consistency.DEFAULT) is leader.read_now(Consistency.STALE) is None
+    leader.applier.loading = False
+    found.run(0.1)
+    assert leader.read_now(Consistency.DEFAULT) is not None
+    found.isolate(found.machines[0])
+    found.run(PROMISED_S * 0.9)
+    assert leader.is_leader
+    assert leader.read_now(Consistency.DEFAULT) is None
+
+
 def test_without_the_setting_or_with_old_members_a_majority_is_asked() -> None:
     for found in (cluster(), cluster(level=0, read_mode="lease")):
         assert not is_answered_alone(found, found.machines[0], Consistency.DEFAULT)

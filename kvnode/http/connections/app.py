@@ -8,6 +8,7 @@ the client wrote it, and ``router`` decides everything.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 from aiohttp import web
@@ -18,7 +19,15 @@ from kvnode.http import errors
 from kvnode.http.access import secret_of
 from kvnode.http.bodies import Stream, Upload
 from kvnode.http.clients import ClientLimits
-from kvnode.http.connections.heads import LINES_MAX, LONG_HEAD, LONG_URL, SLOW, bearer_of
+from kvnode.http.connections.heads import (
+    LINES_MAX,
+    LONG_HEAD,
+    LONG_URL,
+    SLOW,
+    UNKNOWN,
+    bearer_of,
+    missing_after,
+)
 from kvnode.http.connections.streams import Streams
 from kvnode.http.connections.uploads import Uploads, go_on, receiving
 from kvnode.http.context import HttpSettings
@@ -48,6 +57,9 @@ _NO_CERTIFICATE = Response(
 )
 _LONG_BODY_BYTES = 4 * 1024
 """A longer body is read only while this turn of the loop has time for it: see ``turns``."""
+
+GiveBack = Callable[[asyncio.Transport, str, bytes], bool]
+"""See ``fast.Hub.take_back``."""
 
 
 class App:
@@ -297,6 +309,10 @@ class FullConnection(web.RequestHandler):
         """Let in above the bound, for one request."""
         self.client = ""
         """Its address, where single clients have limits and this connection counts."""
+        self.give_back: GiveBack | None = None
+        """Offers the connection to the lean shell; None: that would not take it."""
+        self._missing = 0
+        """See ``heads.missing_after``."""
         self._waits = False
         """What is in progress may take minutes: a blocking query, or a stream without an end."""
         self._has_asked = False
@@ -311,7 +327,7 @@ class FullConnection(web.RequestHandler):
 
         aiohttp bounds each line and their number, but neither the whole nor the time.
         """
-        if self._given_up is not None:
+        if self._given_up is not None or (data and self._goes_back(data)):
             return
         super().data_received(data)
         if not self._is_idle() or self.transport is None:
@@ -324,6 +340,23 @@ class FullConnection(web.RequestHandler):
             self._head_timer = asyncio.get_running_loop().call_later(
                 self._limits.receive_timeout_s, self._give_up, SLOW
             )
+
+    def _goes_back(self, data: bytes) -> bool:
+        """Let the lean shell go on, if these bytes begin a request for a key and nothing is left here.
+
+        Clients ask for everything over the same few connections, and here a key costs four times as much.
+        """
+        is_between = self._missing == 0 and self._waiter is not None and not self._waiter.done()
+        self._missing = missing_after(data, self._missing)
+        transport, give_back = self.transport, self.give_back
+        if not is_between or self._missing == UNKNOWN or transport is None or give_back is None:
+            return False
+        if transport.get_write_buffer_size() or not give_back(transport, self.client, data):
+            return False
+        self.transport, self.client = None, ""  # so it is not closed, and goes on to be counted
+        self._gate.connections += 1
+        self.connection_lost(None)
+        return True
 
     def begin(self, *, waits: bool) -> None:
         """Answer a request; ``waits``: that may take minutes."""

@@ -3,7 +3,7 @@
 Every connection starts here. Requests that are plain in every respect (GET, PUT, POST or DELETE below
 one of the two KV prefixes, HTTP/1.1, a known length) are answered here by ``kv``'s call-backs, without
 a task or a future. At the first request that is anything else, the connection is given to aiohttp with
-all bytes not yet used, and stays there.
+all bytes not yet used. It comes back with a later request for a key.
 
 Only what cannot be misread is taken here (see ``heads``), so there is never a second opinion about where
 a message ends.
@@ -115,6 +115,20 @@ class Hub:
     def make_connection(self) -> asyncio.Protocol:
         """Make the protocol of a new connection."""
         return Connection(self)
+
+    def take_back(self, transport: asyncio.Transport, client: str, data: bytes) -> bool:
+        """Go on with a connection of the full shell, if ``data`` begins a request that is answered here.
+
+        It is counted already, for ``client`` as well.
+        """
+        if self.closing or not data.startswith(_STARTS):
+            return False
+        connection = Connection(self)
+        connection.client = client
+        transport.set_protocol(connection)
+        connection.attach(transport)
+        connection.data_received(data)
+        return True
 
     def begin_close(self) -> None:
         """Close idle connections; the others close after their answers."""
@@ -268,11 +282,10 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the connection; one above the bound will be told so at its first request."""
-        self._transport = cast("asyncio.Transport", transport)
+        self.attach(cast("asyncio.Transport", transport))
         hub = self.hub
         gate = hub.gate
         gate.connections += 1
-        hub.connections.add(self)
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
         self._strange = hub.settings.clients_verified and not self._transport.get_extra_info(
             "peercert"
@@ -282,12 +295,16 @@ class Connection(asyncio.Protocol):
             address = address_of(transport)
             self._refusal = hub.clients.connect(address)
             self.client = address if self._refusal is None else ""
-        if self._refusal is None:
-            self.deadline = hub.time() + hub.settings.idle_timeout_s
-        elif gate.is_crowded:
+        if self._refusal is not None and gate.is_crowded:
             self.abort()
-        else:
+        elif self._refusal is not None:
             self.deadline = hub.time() + _REFUSED_TIMEOUT_S
+
+    def attach(self, transport: asyncio.Transport) -> None:
+        """Begin to wait for requests."""
+        self._transport = transport
+        self.hub.connections.add(self)
+        self.deadline = self.hub.time() + self.hub.settings.idle_timeout_s
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Forget the connection. Proposals in progress go on; their answers fall on the floor."""
@@ -620,7 +637,7 @@ class Connection(asyncio.Protocol):
         return self._transport.get_write_buffer_size() + len(self._outgoing)
 
     def _hand_over(self) -> None:
-        """Give the connection, with every byte not used yet, to the full shell for good."""
+        """Give the connection, with every byte not used yet, to the full shell."""
         self._send()
         if self._writing_paused:
             return  # the full shell would not know: it gets the connection once the client reads on
@@ -638,6 +655,8 @@ class Connection(asyncio.Protocol):
         protocol = hub.hand_over_to()
         protocol.once = self._refusal is not None
         protocol.client = self.client
+        if hub.settings.fast_path and not (self._strange or protocol.once):
+            protocol.give_back = hub.take_back
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         protocol.data_received(data)

@@ -20,6 +20,8 @@ from kvnode.http.messages import TEXT_TYPE, Response
 _BLOCK = re.compile(
     rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+:[\t\x20-\x7e\x80-\xff]*\r\n)*", re.DOTALL
 ).fullmatch
+_LINE = re.compile(rb"(?:GET|PUT|POST|DELETE) /[!-~]* HTTP/1\.1\r\n").match
+UNKNOWN: Final = -1
 _LENGTH = re.compile(rb"[0-9]{1,10}").fullmatch
 _ODD_HEADERS = frozenset(
     {b"transfer-encoding", b"expect", b"upgrade", b"idempotency-key", b"x-consul-namespace"}
@@ -53,6 +55,27 @@ def read_block(block: bytes) -> Facts | None:
     if len(block) <= _REMEMBERED_BLOCK_BYTES_MAX:
         return _read_remembered(block)
     return _read_block(block)
+
+
+def missing_after(data: bytes, missing: int) -> int:
+    """Follow where requests end while the full parser reads them, which does not tell.
+
+    Args:
+        data: What has just arrived.
+        missing: What this returned for the bytes before; 0 at the start.
+
+    Returns:
+        How many bytes of a body are still to come: with 0 the next byte begins a request. ``UNKNOWN``, for
+        good, unless each request is plain, has its head in one piece, and arrives by itself.
+    """
+    if not missing:
+        line = _LINE(data)
+        end = data.find(b"\r\n\r\n")
+        facts = None if line is None or end < 0 else read_block(data[line.end() : end + 2])
+        if facts is None:
+            return UNKNOWN
+        missing = end + 4 + facts.length
+    return max(missing - len(data), UNKNOWN)
 
 
 def _read_once(block: bytes) -> Facts | None:
