@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import tempfile
 from collections.abc import AsyncGenerator
@@ -42,6 +43,11 @@ def open_spool(directory: str) -> IO[bytes]:
     if directory:
         os.makedirs(directory, exist_ok=True)
     return tempfile.TemporaryFile(dir=directory or None)
+
+
+async def close_spool(file: IO[bytes]) -> None:
+    """Close it in a thread: the system takes half a second to free a gigabyte."""
+    await asyncio.shield(asyncio.to_thread(file.close))
 
 
 def leave_room(settings: HttpSettings, size: int, what: str) -> None:

@@ -31,13 +31,14 @@ from kvnode.http.messages import Response, denying, encode, encode_head, prettif
 from kvnode.http.paths import resolve
 from kvnode.http.query import parse_options
 from kvnode.http.recorder import Recorder
-from kvnode.http.routes import kv
+from kvnode.http.routes import health, kv
 from kvnode.http.runner import Runner
 
 _METHODS: Final = {b"GET": "GET", b"PUT": "PUT", b"POST": "POST", b"DELETE": "DELETE"}
 _STARTS: Final = tuple(
     method + b" " + prefix for method in _METHODS for prefix in (kv.V1_PREFIX, kv.OWN_PREFIX)
 )
+_LIVE: Final = b"/health/live"
 _START_BYTES: Final = max(map(len, _STARTS))
 _BUFFER_PAUSE_BYTES: Final = 64 * 1024
 """More than this, waiting behind requests in progress, stops the reading."""
@@ -438,6 +439,9 @@ class Connection(asyncio.Protocol):
         raw_method, target, _ = parts
         method = _METHODS.get(raw_method)
         length = facts.length
+        if target == _LIVE and method == "GET" and not (length or at or pending):
+            self._tell_live(facts)
+            return end + 4
         if (
             method is None
             or not (target.startswith(kv.V1_PREFIX) or target.startswith(kv.OWN_PREFIX))  # noqa: PIE810
@@ -484,6 +488,16 @@ class Connection(asyncio.Protocol):
         self._odd = True
         self._blocked = bool(self._pending)
         return 0
+
+    def _tell_live(self, facts: Facts) -> None:
+        """Answer the probe here: the way through the full shell takes three more turns of a busy loop."""
+        hub = self.hub
+        hub.gate.enter()
+        exchange = Exchange(self, "GET", "/health/live", 0, hub.time())
+        self._pending.append(exchange)
+        self._receiving = False
+        self._last = facts.close or hub.closing
+        exchange.respond(health.LIVE)
 
     def _begin(self, method: str, target: bytes, body: bytes, facts: Facts) -> None:
         """Start a complete request."""

@@ -16,7 +16,7 @@ from aiohttp import web
 
 from kvnode.errors import DiskNearlyFull, Overloaded
 from kvnode.http import errors
-from kvnode.http.bodies import Upload, leave_room, open_spool
+from kvnode.http.bodies import Upload, close_spool, leave_room, open_spool
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import Gate
 from kvnode.http.messages import Refusal
@@ -52,8 +52,11 @@ class Uploads:
         await go_on(request)
         self._open += 1
         try:
-            with await _spooled(open_spool, settings.spool_dir) as file:
+            file = await _spooled(open_spool, settings.spool_dir)
+            try:
                 yield Upload(file, await self._fill(request, file))
+            finally:
+                await close_spool(file)
         finally:
             self._open -= 1
 

@@ -15,7 +15,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
 from kvnode.http.completion import catch_up
@@ -63,7 +63,7 @@ class HealthRoutes:
 
     def live(self, request: Request) -> Response:
         """Say whether the event loop turns."""
-        return _report("live", [Check("loop", True, "the event loop turns")])
+        return LIVE
 
     def startup(self, request: Request) -> Response:
         """Say whether the node has opened its data."""
@@ -133,3 +133,6 @@ def _report(word: str, checks: list[Check]) -> Response:
     body = "\n".join(lines) + "\n"
     head = TEXT_TYPE + b"Cache-Control: no-store\r\n"
     return Response(503 if failed else 200, head, body.encode())
+
+
+LIVE: Final = _report("live", [Check("loop", True, "the event loop turns")])

@@ -33,7 +33,7 @@ from kvnode.errors import (
     NotNow,
     Overloaded,
 )
-from kvnode.http.bodies import Stream, Upload, leave_room, open_spool
+from kvnode.http.bodies import Stream, Upload, close_spool, leave_room, open_spool
 from kvnode.http.completion import catch_up
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Refusal, Response
@@ -106,7 +106,7 @@ class SnapshotRoutes:
                 saved = await self._write_state(view, engine, state)
             except BaseException:
                 if state is not None:
-                    state.close()
+                    await close_spool(state)
                 raise
             finally:
                 view.close()
@@ -193,13 +193,16 @@ class SnapshotRoutes:
             raise Overloaded("another restore is in progress on this node")
         self._restoring = True
         try:
-            with await asyncio.to_thread(open_spool, self._settings.spool_dir) as state:
+            state = await asyncio.to_thread(open_spool, self._settings.spool_dir)
+            try:
                 loaded = await self._check(upload, state)
                 if self._settings.acl_enabled:
                     await catch_up(self._replica)
                     self._judge_again(request)
                 index = await Restore(self._replica).run(loaded, once)
                 return Response(200, VARY + b"X-Kvnode-Index: %d\r\n" % index)
+            finally:
+                await close_spool(state)
         except BadArchive as problem:
             _LOG.warning("snapshot_refused", reason=str(problem), size=upload.size)
             raise Refusal(500, str(problem)) from problem
@@ -238,6 +241,8 @@ async def _in_thread(work: Callable[[], T], stop: threading.Event) -> T:
 
 async def _send(pieces: Iterator[bytes], state: IO[bytes]) -> AsyncGenerator[bytes, None]:
     """Compress in a thread, one piece at a time."""
-    with state:
+    try:
         while (data := await asyncio.to_thread(next, pieces, None)) is not None:
             yield data
+    finally:
+        await close_spool(state)

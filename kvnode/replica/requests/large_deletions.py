@@ -38,7 +38,8 @@ _RATE_MIN: Final = 100
 million keys these are 6,000 empty entries at the end, far less work than the deletion.
 """
 FILLED_AT_ONCE: Final = 256
-"""Empty entries appended in one turn, while there is more room than others' writes may take."""
+"""Empty entries appended at a time, while there is more room than others' writes may take. These wait behind
+them, so the next ones come when they are applied."""
 FILLED_PER_KEY: Final = 4
 """With more empty entries for each key of a tree it costs less to delete it unprepared."""
 NEAR: Final = 16
@@ -147,8 +148,9 @@ class LargeDeletions:
             return []
         if self._is_worth_filling(missing):
             if missing > FILLED_AT_ONCE + queued + NEAR:
-                self._fill(FILLED_AT_ONCE)
-                node.wake()
+                if log.last_index - log.applied_index < FILLED_AT_ONCE or now >= self._until:
+                    self._fill(FILLED_AT_ONCE)
+                    node.wake()
                 return []
             self._fill(missing)  # the writes of this turn would pass the place
         self._at = Index(0)
