@@ -257,21 +257,29 @@ class Store:
         """
         if type(command) not in MAY_BE_LARGE:
             return None
-        return next((part for part in parts_of(command) if self._is_large(part, keys)), None)
+        for part in parts_of(command):
+            size = self.size_of(part, keys)
+            if size is None or size >= keys:
+                return part
+        return None
 
-    def _is_large(self, command: Command, keys: int) -> bool:
-        extent = extent_of(command)
-        if extent is None or (isinstance(command, KvDeleteTree) and self._meta.count < keys):
-            return False
+    def size_of(self, part: Command, rows_max: int) -> int | None:
+        """Return as how many keys a part counts at most; None: it has ``rows_max`` rows or more, or more than
+        ``LOOKED_AT_MAX`` bytes.
+        """
+        extent = extent_of(part)
+        assert extent is not None, "it is one of ``parts_of``"
+        if isinstance(part, KvDeleteTree) and self._meta.count < rows_max:
+            return self._meta.count
         start, stop, weight = extent
         number = size = 0
         with closing(self.engine.scan(start, stop)) as rows:
             for _, record in rows:
-                number += weight
+                number += 1
                 size += len(record)
-                if number >= keys or size > LOOKED_AT_MAX:
-                    return True
-        return False
+                if number >= rows_max or size > LOOKED_AT_MAX:
+                    return None
+        return number * weight
 
     def prepare(self, command: Command, at: int) -> PreparedEntry:
         """Begin to prepare the entry ``at``, instead of what was prepared before. No entry is being applied.

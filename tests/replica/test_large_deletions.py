@@ -232,6 +232,18 @@ def test_empty_entries_do_not_count_as_load(
     assert leader.replica.raft.log.last_index < last + 4 * (large_deletions.AHEAD_MIN + 10)
 
 
+def test_a_small_tree_among_many_keys_is_prepared_for_a_place_nearby(
+    monkeypatch: pytest.MonkeyPatch, used: list[bool]
+) -> None:
+    """By the number of all keys the place was so far away that it was deleted unprepared."""
+    monkeypatch.setattr(store_module.Store, "count", lambda _store: 1_000_000)
+    cluster, leader = filled(prepared_keys_min=KEYS)
+    done = [leader.write(b"other/%d" % number) for number in range(2 * KEYS)]
+    cluster.until(lambda: all(answers.calls for answers in done))
+    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    assert used == [True]
+
+
 def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:

@@ -131,13 +131,11 @@ class LargeDeletions:
         log, now = node.raft.log, node.scheduler.time()
         if not self._at:
             if log.applied_index >= self._last or log.last_index < self._last:
-                rate = max(self._rate, _RATE_MIN)
-                ahead = AHEAD_MIN + round(rate * _S_PER_KEY * node.store.count())
-                self._at = Index(log.last_index + 1 + min(ahead, AHEAD_MAX))
+                part = self._large_part(waiting[0])
+                self._at = Index(log.last_index + 1 + self._ahead(part))
                 self._until = now + (waiting[0].deadline - now) / 2
                 self._began = self._others_until = now
                 self._preparing = set()
-                part = self._large_part(waiting[0])
                 if part is not None:  # else it has shrunk, and is proposed in the next turn
                     self._prepare(part)
                 node.wake()
@@ -157,6 +155,17 @@ class LargeDeletions:
         self._last = Index(log.last_index + 1)
         self._due = waiting.popleft()
         return [self._due]
+
+    def _ahead(self, part: Command | None) -> int:
+        """Return how many entries others may append while this is prepared.
+
+        Too many, and they are not worth filling in the end. So a small part is counted, and allowed more for
+        each key: a lock or a service takes longer than a key of a tree.
+        """
+        store, rows_max = self._node.store, 2 * self._node.settings.prepared_keys_min
+        size = 0 if part is None else store.size_of(part, rows_max)
+        keys = max(4 * rows_max, store.count()) if size is None else 4 * size
+        return min(AHEAD_MIN + round(max(self._rate, _RATE_MIN) * _S_PER_KEY * keys), AHEAD_MAX)
 
     def _is_being_prepared(self, now: float) -> bool:
         """Here, or by another voter. That may take twice as long, and ``SLOWER_S``: else it is in trouble."""
