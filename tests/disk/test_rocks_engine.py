@@ -714,3 +714,17 @@ def test_space_of_deleted_rows_comes_back_when_it_is_asked_for(tmp_path: Path) -
     assert engine.get(keys[-1]) is None
     engine.close()
     engine.reclaim(5 << 20)  # a restore has put another one in its place
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="threads have priorities of their own only there"
+)
+def test_only_compaction_gives_way_to_requests(tmp_path: Path) -> None:
+    factory(tmp_path).open_current().close()
+    nice = {
+        (thread / "comm").read_text().strip(): os.getpriority(os.PRIO_PROCESS, int(thread.name))
+        for thread in Path("/proc/self/task").iterdir()
+        if (thread / "comm").read_text().startswith("rocksdb")
+    }
+    own = os.nice(0)
+    assert nice == {"rocksdb:low": min(own + 10, 19), "rocksdb:high": own}

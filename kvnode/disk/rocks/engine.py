@@ -47,6 +47,7 @@ from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import OWN, Milestones
+from kvnode.disk.rocks.priority import lower_compaction
 from kvnode.disk.rocks.recent import RecentRows
 from kvnode.disk.rocks.records import check_records
 from kvnode.disk.rocks.table import Table
@@ -307,6 +308,7 @@ class RocksEngine:
             if isinstance(error, CorruptLog):
                 raise
             raise _refused(error, path) from error
+        lower_compaction()
         self._milestones = Milestones(
             max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN), newest
         )

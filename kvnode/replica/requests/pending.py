@@ -29,7 +29,7 @@ from kvnode.store.txn import Txn
 
 REQUEST_OVERHEAD: Final = 256
 """Bytes counted per request besides its data."""
-OPERATION_BYTES: Final = 4096
+OPERATION_BYTES: Final = 12 * 1024
 """One operation of a transaction takes as long as so many bytes of a value."""
 
 # Where an open request is. Plain numbers: this is looked at for every request.
