@@ -53,7 +53,7 @@ _STEADY_S = 5
 """For how long their keys change, and one client sends large values."""
 _PAGE = 100_000
 """Keys in one answer to a list."""
-_OPERATIONS = 5_000
+_OPERATIONS = 25_000
 """Puts, or gets, in a row."""
 _ROUNDS = 4
 """Of both, from which the cost of one is taken, after one that is not counted: the first reads of a large
@@ -216,17 +216,17 @@ def single(method: str, keys: int, value_bytes: int, number: int) -> Iterator[by
 
 def costs_us(cluster: ManyKvnode, port: int, keys: int, value_bytes: int) -> dict[str, float]:
     """Return processor time of all nodes for a put and for a get, in microseconds."""
-    spent = {"PUT": 0.0, "GET": 0.0}
-    for number in range(_ROUNDS + 1):
-        for method, proof in (("PUT", "true"), ("GET", "ModifyIndex")):
-            before = sum(cluster.cpu_s())
+    costs: dict[str, float] = {}
+    for first, method, proof in ((0, "PUT", "true"), (_ROUNDS + 1, "GET", "ModifyIndex")):
+        before = 0.0
+        for number in range(first, first + _ROUNDS + 1):
             load(port, single(method, keys, value_bytes, number), proof, timeout_s=_TIMEOUT_S)
-            if number:
-                spent[method] += sum(cluster.cpu_s()) - before
-    return {
-        f"{method.lower()}_us": round(seconds / _ROUNDS / _OPERATIONS * 1e6)
-        for method, seconds in spent.items()
-    }
+            before = before or sum(cluster.cpu_s())
+        if method == "PUT":
+            until_calm(cluster)  # compaction is a cost of the puts, and none of the gets
+        spent = sum(cluster.cpu_s()) - before
+        costs[f"{method.lower()}_us"] = round(spent / _ROUNDS / _OPERATIONS * 1e6)
+    return costs
 
 
 def until_calm(cluster: ManyKvnode) -> None:
