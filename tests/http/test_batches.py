@@ -187,3 +187,22 @@ async def test_no_answer_takes_the_place_of_one_that_could_not_be_sent(
         with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
             await reader.readexactly(1)
     writer.close()
+
+
+@pytest.mark.parametrize("how", ["hang up", "are idle"])
+async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: str) -> None:
+    count, hub, gate = 2 * STEPS_MAX + 10, node.server._hub, node.server.gate
+    writers = [(await node.connect())[1] for _ in range(count)]
+    await _until(lambda: gate.connections == count)
+    if how == "hang up":
+        for writer in writers:
+            writer.transport.abort()
+    else:
+        for connection in hub.connections:
+            connection.deadline = 0.0
+    closed = []
+    async with asyncio.timeout(10):
+        while before := gate.connections:
+            await asyncio.sleep(0)
+            closed.append(before - gate.connections)
+    assert max(closed) <= STEPS_MAX

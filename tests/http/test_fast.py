@@ -111,6 +111,15 @@ async def test_one_read_of_a_turn_is_answered_at_once_where_the_replica_allows_i
     assert len(node.replica.reads) == 2
 
 
+async def test_liveness_is_told_on_the_lean_path_however_full_the_node_is(start: Start) -> None:
+    lean, full = await start(), await start(fast_path=False)
+    lean.server.gate.body_bytes = lean.server.gate.bytes_max
+    ours, theirs = [(await talk(node, request("GET", "/health/live")))[0] for node in (lean, full)]
+    assert (ours.status, ours.body) == (200, theirs.body)
+    assert lean.server.recorder.counts == full.server.recorder.counts
+    assert (lean.server.recorder.fast, lean.server.gate.requests) == (1, 0)
+
+
 async def test_the_lean_path_can_be_turned_off(start: Start) -> None:
     node = await start(fast_path=False)
     assert (await talk(node, request("PUT", "/v1/kv/a", b"1")))[0].body == b"true"

@@ -473,3 +473,21 @@ async def test_errors_of_a_read_are_told(node: Node) -> None:
     node.replica.read_error = NoLeader("No cluster leader")
     answer = await node.wire("GET", PATH)
     assert (answer.status, answer.text) == (500, "No cluster leader")
+
+
+async def test_spools_are_closed_outside_the_loop(start: Start, monkeypatch) -> None:
+    """To free a gigabyte takes the system half a second."""
+    closed_in = []
+
+    class Spool(io.BytesIO):
+        def close(self) -> None:
+            if not self.closed:
+                closed_in.append(threading.current_thread())
+            super().close()
+
+    monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: Spool())
+    node = await start()
+    saved = await node.wire("GET", PATH)
+    assert (await node.wire("PUT", PATH, saved.body)).status == 200
+    assert len(closed_in) == 3
+    assert threading.current_thread() not in closed_in

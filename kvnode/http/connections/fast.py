@@ -100,8 +100,9 @@ class Hub:
             formatdate(usegmt=True).encode(),
         )
         now = self.time()
-        for connection in [c for c in self.connections if c.deadline <= now]:
-            connection.expire()
+        for connection in self.connections:
+            if connection.deadline <= now:
+                self.batches.add(connection.expire, connection.abort)
         self.gate.relieve(now)
         self._sweeper = self._loop.call_later(_SWEEP_S, self._sweep)
 
@@ -367,7 +368,10 @@ class Connection(asyncio.Protocol):
         if self._pending and all(exchange.parked is not None for exchange in self._pending):
             # Nobody closes its side and then waits for minutes: what is not answered soon has no reader.
             self.deadline = self.hub.time() + LINGER_S
-        return bool(self._pending or self._writing_paused) and not self._leaving
+        if not (self._pending or self._writing_paused or self._leaving):
+            # To close takes 10 µs, and thousands of clients may go at the same moment.
+            self.hub.batches.add(self.finish, self.abort)
+        return not self._leaving
 
     def pause_writing(self) -> None:
         """The client does not take its answers: start nothing more for it."""
@@ -715,9 +719,9 @@ class Connection(asyncio.Protocol):
         self._transport.close()
 
     def expire(self) -> None:
-        """The deadline passed."""
-        if self._received:
-            return  # it came in time, and is read in this turn
+        """The deadline had passed at the last sweep."""
+        if self._received or self.is_lost or self.deadline > self.hub.time():
+            return  # something has come in time
         if self._leaving or self._writing_paused:
             self.abort()
         elif self._receiving:
@@ -729,7 +733,7 @@ class Connection(asyncio.Protocol):
         """Take no further request; close after the answers in progress."""
         self._read()
         self._last = True
-        if not self._pending and not self._leaving:
+        if not (self._pending or self._leaving or self.is_lost):
             self._leave(self.hub.time())
 
     def abort(self) -> None:
