@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from kvnode.acl.seen import judge
 from kvnode.errors import KvnodeError, PermissionDenied
@@ -34,16 +34,15 @@ from kvnode.store.commands import Command
 from kvnode.store.results import Refused, TxnOutcome
 from kvnode.store.store import Store
 
-_READ_HEAD: Final = (
-    VARY + b"X-Consul-Index: %d\r\nX-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
-    b"X-Consul-Effective-Consistency: %b\r\nX-Consul-Query-Backend: blocking-query\r\n%b"
-)
-
 
 def read_head(index: int, view: ReadView, options: Options, more: bytes = b"") -> bytes:
     """Build the headers of a read, and ``more``. The index is never 0."""
     known = b"true" if view.known_leader else b"false"
-    return _READ_HEAD % (index or 1, known, view.last_contact_ms, options.effective, more)
+    return (  # only a literal format is compiled
+        b"%bX-Consul-Index: %d\r\nX-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
+        b"X-Consul-Effective-Consistency: %b\r\nX-Consul-Query-Backend: blocking-query\r\n%b"
+        % (VARY, index or 1, known, view.last_contact_ms, options.effective, more)
+    )
 
 
 class Runner:

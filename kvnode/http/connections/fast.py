@@ -25,6 +25,7 @@ from kvnode.http.clients import ClientLimits, address_of
 from kvnode.http.connections.app import FullConnection
 from kvnode.http.connections.batches import SMALL_BYTES, Batches
 from kvnode.http.connections.heads import LONG_HEAD, LONG_URL, SLOW, Facts, read_block
+from kvnode.http.connections.polling import Polling
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import LARGE_ANSWER_BYTES, LINGER_S, Gate
 from kvnode.http.messages import Response, denying, encode, encode_head, prettified
@@ -84,6 +85,7 @@ class Hub:
         self._loop = asyncio.get_running_loop()
         self.time = self._loop.time
         self.batches = Batches(self._loop.call_soon)
+        self.polling = Polling(self._loop.call_soon)
         self._node = settings.node_header.encode("latin-1", "replace")
         self._common = b""
         """Header lines that every answer carries; the date in them is refreshed by the sweep."""
@@ -327,6 +329,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Take bytes, with those of other connections if many send some."""
+        self.hub.polling.asked()
         batches = self.hub.batches
         if batches.is_worthwhile and not self._received and len(data) <= SMALL_BYTES:
             self._received = data
@@ -582,6 +585,8 @@ class Connection(asyncio.Protocol):
             else:
                 self._send()
                 self._transport.write(data)
+                if not self.hub.gate.requests:
+                    self.hub.polling.answered()
         if self._writing_paused:
             self._owe(self._transport.get_write_buffer_size())
         if not self._consuming:
