@@ -46,6 +46,16 @@ def factory(path: Path) -> RocksEngineFactory:
     return RocksEngineFactory(path / "state", SMALL)
 
 
+def copy_open(source: Path, target: Path) -> None:
+    """Copy the files of an open engine, which removes those that it no longer needs in another thread."""
+
+    def copy(file: str, to: str) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            shutil.copy2(file, to)
+
+    shutil.copytree(source, target, copy_function=copy)
+
+
 def filled(path: Path, keys: int = 2000) -> None:
     """Leave a closed store with exactly one table on disk: with small buffers there could be others
     that are obsolete and not removed yet, whose damage harms nobody.
@@ -533,7 +543,7 @@ def test_a_torn_write_ahead_log_gives_a_prefix_of_the_batches(tmp_path: Path, cu
         store.apply_batch(
             [(index, KvSet(b"a%d" % index, bytes(200))), (index + 1, KvSet(b"b", b"%d" % index))]
         )
-    shutil.copytree(tmp_path / "state", tmp_path / "crashed" / "state")
+    copy_open(tmp_path / "state", tmp_path / "crashed" / "state")
     engine.close()
     log = max((tmp_path / "crashed" / "state" / "1").glob("*.log"), key=lambda p: p.stat().st_size)
     os.truncate(log, log.stat().st_size - cut)
@@ -551,7 +561,7 @@ def test_a_damaged_record_in_the_write_ahead_log_ends_the_replay_there(tmp_path:
     store = Store(engine)
     for index in range(1, 101):
         store.apply_batch([(index, KvSet(b"%d" % index, bytes(200)))])
-    shutil.copytree(tmp_path / "state", tmp_path / "crashed" / "state")
+    copy_open(tmp_path / "state", tmp_path / "crashed" / "state")
     engine.close()
     log = max((tmp_path / "crashed" / "state" / "1").glob("*.log"), key=lambda p: p.stat().st_size)
     with log.open("r+b") as file:

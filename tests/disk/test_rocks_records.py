@@ -17,6 +17,7 @@ from kvnode.disk.rocks.records import check_records
 from kvnode.errors import CorruptLog
 from kvnode.store.kv import KvSet
 from kvnode.store.store import Store
+from tests.disk.test_rocks_engine import copy_open
 
 STRANGE = (5, 6, 7, 8, 9, 10, 11, 0x81)
 
@@ -73,7 +74,7 @@ def crashed(folder: Path) -> Path:
         store.apply_batch([(index, KvSet(b"k%d" % index, b"v" * index))])
         if index == 20:
             engine.flush()
-    shutil.copytree(folder / "state", folder / "crashed")
+    copy_open(folder / "state", folder / "crashed")
     engine.close()
     return folder / "crashed" / "1"
 
