@@ -191,7 +191,10 @@ class Sessions(Workload):
             raft = node.replica.raft
             office = self._offices.get((raft.id, raft.term), 0.0)
             self.bench.note("session expired")
-            if not self._is_over(life, max(life.safe_since, office), self.bench.now):
+            # One that was replaced without knowing it cannot commit what its successor has renewed since.
+            later = [began for (_, term), began in self._offices.items() if term > raft.term]
+            renewed = life.safe_since if all(life.safe_since < began for began in later) else office
+            if not self._is_over(life, max(renewed, office), self.bench.now):
                 raise Violation(f"{node.name}, leader since {office}, ends {life} too early")
 
     # -- the log ------------------------------------------------------------------------------
