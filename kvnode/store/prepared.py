@@ -46,9 +46,6 @@ _TREES_MAX: Final = 8
 _ROWS_AT_ONCE: Final = 256
 """Of a tree, gathered before they are put aside."""
 
-MAY_BE_LARGE: Final = frozenset({KvDeleteTree, KvCopy, SessionDestroy, Deregister, Txn})
-"""Of other commands there are no ``parts_of``."""
-
 
 def parts_of(command: Command) -> list[Command]:
     """Return what may be worth preparing of a command: itself, or the trees that a transaction deletes."""

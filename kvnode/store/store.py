@@ -30,14 +30,7 @@ from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
 from kvnode.store.entries import UNSTORABLE, apply_entries, tell, unstorable
 from kvnode.store.kv import KvDeleteTree
-from kvnode.store.prepared import (
-    MAY_BE_LARGE,
-    PreparedCommand,
-    PreparedEntry,
-    PreparedTree,
-    extent_of,
-    parts_of,
-)
+from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, extent_of, parts_of
 from kvnode.store.records import (
     DELAY_ORDER,
     DELAYS,
@@ -255,8 +248,6 @@ class Store:
         """Return what is worth preparing of a command: it deletes or releases so many keys, or more than
         ``LOOKED_AT_MAX`` bytes of them.
         """
-        if type(command) not in MAY_BE_LARGE:
-            return None
         for part in parts_of(command):
             size = self.size_of(part, keys)
             if size is None or size >= keys:
