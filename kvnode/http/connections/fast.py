@@ -498,30 +498,30 @@ class Connection(asyncio.Protocol):
 
     def _tell_live(self, facts: Facts) -> None:
         """Answer the probe here: the way through the full shell takes three more turns of a busy loop."""
+        self._open_exchange("GET", "/health/live", 0, is_last=facts.close).respond(health.LIVE)
+
+    def _open_exchange(self, method: str, label: str, size: int, *, is_last: bool) -> Exchange:
+        """Count a complete request, and give its answer a place."""
         hub = self.hub
         hub.gate.enter()
-        exchange = Exchange(self, "GET", "/health/live", 0, hub.time())
+        hub.gate.body_bytes += size
+        exchange = Exchange(self, method, label, size, hub.time())
         self._pending.append(exchange)
+        self._write_in_progress = method != "GET"
         self._receiving = False
-        self._last = facts.close or hub.closing
-        exchange.respond(health.LIVE)
+        self.deadline = _NEVER
+        if is_last or hub.closing:
+            self._last = True
+        return exchange
 
     def _begin(self, method: str, target: bytes, body: bytes, facts: Facts) -> None:
         """Start a complete request."""
         hub = self.hub
         gate = hub.gate
         refusal = gate.refusal()
-        gate.enter()
         v1 = target.startswith(kv.V1_PREFIX)
-        size = len(body)
-        gate.body_bytes += size
-        exchange = Exchange(self, method, "/v1/kv/" if v1 else "/kv/", size, hub.time())
-        self._pending.append(exchange)
-        self._write_in_progress = method != "GET"
-        self._receiving = False
-        self.deadline = _NEVER
-        if facts.close or hub.closing or refusal is not None:
-            self._last = True
+        label, is_last = "/v1/kv/" if v1 else "/kv/", facts.close or refusal is not None
+        exchange = self._open_exchange(method, label, len(body), is_last=is_last)
         if refusal is not None:
             exchange.respond(errors.refuse(refusal, v1=v1, write=self._write_in_progress))
             return
