@@ -15,7 +15,7 @@ Judged by the order of the log and by true time, with rules written down here a 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -59,6 +59,8 @@ class _Life:
     ended: float | None = None
     doomed: bool = False
     """A client asked to destroy it."""
+    earlier: list[float] = field(default_factory=list, repr=False)
+    """What ``safe_since`` was before, and when other answered renewals were asked for."""
 
 
 class Sessions(Workload):
@@ -152,6 +154,7 @@ class Sessions(Workload):
             if session is not None:
                 if life.ended is not None and life.ended < called:
                     raise Violation(f"{life} was renewed at {called}")
+                life.earlier.append(min(life.safe_since, called))
                 life.safe_since = max(life.safe_since, called)
                 bench.note("session renewed")
             elif life.ended is None and not self._may_end(life, bench.now):
@@ -193,8 +196,9 @@ class Sessions(Workload):
             self.bench.note("session expired")
             # One that was replaced without knowing it cannot commit what its successor has renewed since.
             later = [began for (_, term), began in self._offices.items() if term > raft.term]
-            renewed = life.safe_since if all(life.safe_since < began for began in later) else office
-            if not self._is_over(life, max(renewed, office), self.bench.now):
+            replaced = min(later, default=float("inf"))
+            known = [since for since in (*life.earlier, life.safe_since) if since < replaced]
+            if not self._is_over(life, max([office, *known]), self.bench.now):
                 raise Violation(f"{node.name}, leader since {office}, ends {life} too early")
 
     # -- the log ------------------------------------------------------------------------------
