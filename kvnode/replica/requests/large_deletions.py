@@ -45,6 +45,7 @@ FILLED_PER_KEY: Final = 4
 NEAR: Final = 16
 """Entries that may come from elsewhere than the queue."""
 SLOWER_S: Final = 1.0
+"""Other voters are waited for as long as the leader took itself, and this much more."""
 
 
 class LargeDeletions:
@@ -70,6 +71,7 @@ class LargeDeletions:
         self._until = 0.0
         """When the first one is proposed at the latest."""
         self._began = self._others_until = 0.0
+        """When preparing it began, and until when other voters are waited for."""
         self._preparing: set[NodeId] = set()
         """Voters that were asked to prepare it, and have not answered."""
         self._due: WriteRequest | None = None
