@@ -25,7 +25,7 @@ class HttpSettings(Config):
     """
 
     header_bytes_max: int = 32 * 1024
-    """Whole head of a request. A longer one is 431."""
+    """Header lines of a request, together. With more it is 431."""
     handshakes_max: int = 256
     """Connections whose TLS handshake is under way; the oldest gives way."""
     requests_max: int = 8_192

@@ -394,13 +394,29 @@ async def test_a_long_url_is_414_and_a_long_head_431(start: Start) -> None:
     node = await start(url_bytes_max=1000, header_bytes_max=2000)
     url = request("GET", "/v1/kv/" + "a" * 1000)
     head = request("GET", "/v1/kv/a", extra=b"X: " + b"y" * 2000 + b"\r\n")
-    for data, status in ((url, 414), (head, 431), (url[:1001], 414), (head[:2001], 431)):
+    for data, status in ((url, 414), (head, 431), (url[:1001], 414), (head[:-4], 431)):
         reader, writer = await node.connect()
         writer.write(data)
         answer = await read_answer(reader)
         assert (answer.status, answer.headers["connection"]) == (status, "close")
         assert await until_closed(reader) == b""
         writer.close()
+
+
+@pytest.mark.parametrize("fast_path", [True, False])
+@pytest.mark.parametrize("cut", [0, 2500, 3000, 3001, 3002, 4000, -1])
+async def test_the_request_line_and_the_header_lines_each_have_their_own_limit(
+    start: Start, cut: int, fast_path: bool
+) -> None:
+    """Whichever shell has the connection, and wherever the bytes are divided."""
+    node = await start(url_bytes_max=3000, header_bytes_max=2000, fast_path=fast_path)
+    line = b"GET /v1/kv/a?x=".ljust(2991, b"x") + b" HTTP/1.1"
+    data = line + b"\r\nHost: x\r\nX: ".ljust(2000, b"y") + b"\r\n\r\n"
+    reader, writer = await node.connect()
+    writer.write(data[:cut])
+    await talk(node, request("GET", "/health/live"))  # by then the first part was read
+    writer.write(data[cut:])
+    assert (await read_answer(reader)).status == 404
 
 
 async def test_a_slow_head_is_cut(start: Start) -> None:

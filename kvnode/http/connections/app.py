@@ -23,6 +23,7 @@ from kvnode.http.connections.heads import (
     LINES_MAX,
     LONG_HEAD,
     LONG_URL,
+    PART_OF_END,
     SLOW,
     UNKNOWN,
     bearer_of,
@@ -334,11 +335,12 @@ class FullConnection(web.RequestHandler):
             self._head_is_complete()
             return
         self._head_bytes += len(data)
-        if self._head_bytes > self._limits.url_bytes_max + self._limits.header_bytes_max:
+        limits = self._limits
+        if self._head_bytes > limits.url_bytes_max + limits.header_bytes_max + PART_OF_END:
             self._give_up(LONG_HEAD)
         elif self._head_timer is None:
             self._head_timer = asyncio.get_running_loop().call_later(
-                self._limits.receive_timeout_s, self._give_up, SLOW
+                limits.receive_timeout_s, self._give_up, SLOW
             )
 
     def _goes_back(self, data: bytes) -> bool:

@@ -24,7 +24,7 @@ from kvnode.http.blocking import Parked
 from kvnode.http.clients import ClientLimits, address_of
 from kvnode.http.connections.app import FullConnection
 from kvnode.http.connections.batches import SMALL_BYTES, Batches
-from kvnode.http.connections.heads import LONG_HEAD, LONG_URL, SLOW, Facts, read_block
+from kvnode.http.connections.heads import LONG_HEAD, LONG_URL, PART_OF_END, SLOW, Facts, read_block
 from kvnode.http.connections.polling import Polling
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import LARGE_ANSWER_BYTES, LINGER_S, Gate
@@ -437,7 +437,7 @@ class Connection(asyncio.Protocol):
         line_end = data.find(b"\r\n", at)
         if line_end - at > settings.url_bytes_max:
             return self._refuse(LONG_URL)
-        if end - at > settings.header_bytes_max:
+        if end - line_end > settings.header_bytes_max:
             return self._refuse(LONG_HEAD)
         parts = _piece(data, at, line_end).split(b" ")
         facts = read_block(_piece(data, line_end + 2, end + 2))
@@ -475,9 +475,12 @@ class Connection(asyncio.Protocol):
         if not any(start.startswith(known) or known.startswith(start) for known in _STARTS):
             return self._leave_to_full_shell()
         settings = self.hub.settings
-        if size - at > settings.url_bytes_max and data.find(b"\r\n", at) < 0:
+        line_end = data.find(b"\r\n", at)
+        if line_end < 0:
+            line_end = size - data.endswith(b"\r")
+        if line_end - at > settings.url_bytes_max:
             return self._refuse(LONG_URL)
-        if size - at > settings.header_bytes_max:
+        if size - line_end > settings.header_bytes_max + PART_OF_END:
             return self._refuse(LONG_HEAD)
         return self._admit_part(data, at)
 

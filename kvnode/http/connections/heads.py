@@ -30,6 +30,8 @@ _ONCE = re.compile(rb"(?im)^idempotency-key:[ \t]*([^\r\n]+)\r\n")
 _REMEMBERED_BLOCK_BYTES_MAX: Final = 768
 LINES_MAX = 1000
 """Header lines of one request; with more it is 431, in both shells."""
+PART_OF_END: Final = len(b"\r\n\r")
+"""Bytes of a head that has not ended yet which may count for no limit."""
 SLOW = Response(408, TEXT_TYPE, b"the request did not arrive in time; nothing was stored\n")
 LONG_URL = Response(414, TEXT_TYPE, b"the request line is too long; the setting is url_bytes_max\n")
 LONG_HEAD = Response(431, TEXT_TYPE, b"the request's head is too long\n")
