@@ -156,6 +156,12 @@ class Process:
     def memory(self) -> Memory:
         return parse_status(Path(f"/proc/{self._child.pid}/status").read_text())
 
+    def take_peak_kib(self) -> int:
+        """Return the most memory that was resident since this was last asked."""
+        _, _, rest = Path(f"/proc/{self._child.pid}/status").read_text().partition("VmHWM:")
+        Path(f"/proc/{self._child.pid}/clear_refs").write_text("5")  # see proc(5)
+        return int(rest.split()[0])
+
     def private_kib(self) -> int:
         return parse_private(Path(f"/proc/{self._child.pid}/smaps_rollup").read_text())
 

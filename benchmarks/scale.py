@@ -5,7 +5,7 @@
 For each number of keys three fresh nodes are filled and measured: processor time of an ordinary put and get,
 memory, a restart, and every kind of request whose work grows with the data or with the clients. During each,
 another process asks all nodes for their health, writes and reads, and notes the slowest answer of each kind,
-and the slowest sync of the disk itself.
+and the slowest sync of the disk itself. The most memory that a node took is noted too.
 """
 
 from __future__ import annotations
@@ -58,6 +58,8 @@ _OPERATIONS = 25_000
 _ROUNDS = 4
 """Of both, from which the cost of one is taken, after one that is not counted: the first reads of a large
 state load it into the cache."""
+_PROOFS = {"PUT": "true", "GET": "ModifyIndex"}
+"""What their answers contain."""
 _PAUSE_S = 0.02
 _AFTER_S = 1.0
 _TIMEOUT_S = 600.0
@@ -80,6 +82,7 @@ class Step:
     name: str
     took_s: float = 0.0
     slowest_ms: dict[str, float] = field(default_factory=dict)
+    peak_mib: int = 0
     failed: int = 0
     elections: int = 0
 
@@ -136,6 +139,7 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     others.start()
     ours.recv()
     term = term_of(cluster)
+    take_peak_mib(cluster)
     began = time.monotonic()
     try:
         yield
@@ -146,9 +150,14 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
         slowest, step.failed = ours.recv()
         others.join()
     step.slowest_ms = {kind: round(seconds * 1e3) for kind, seconds in slowest.items()}
+    step.peak_mib = take_peak_mib(cluster)
     step.elections = term_of(cluster) - term
     steps.append(step)
     say(f"  {step}")
+
+
+def take_peak_mib(cluster: ManyKvnode) -> int:
+    return round(max(each.take_peak_kib() for each in cluster.processes) / 1024)
 
 
 def term_of(cluster: ManyKvnode) -> int:
@@ -217,11 +226,10 @@ def single(method: str, keys: int, value_bytes: int, number: int) -> Iterator[by
 def costs_us(cluster: ManyKvnode, port: int, keys: int, value_bytes: int) -> dict[str, float]:
     """Return processor time of all nodes for a put and for a get, in microseconds."""
     costs: dict[str, float] = {}
-    for first, method, proof in ((0, "PUT", "true"), (_ROUNDS + 1, "GET", "ModifyIndex")):
-        before = 0.0
-        for number in range(first, first + _ROUNDS + 1):
+    for first, (method, proof) in enumerate(_PROOFS.items(), 1):
+        before = sum(cluster.cpu_s())
+        for number in range(first * _ROUNDS, (first + 1) * _ROUNDS):
             load(port, single(method, keys, value_bytes, number), proof, timeout_s=_TIMEOUT_S)
-            before = before or sum(cluster.cpu_s())
         if method == "PUT":
             until_calm(cluster)  # compaction is a cost of the puts, and none of the gets
         spent = sum(cluster.cpu_s()) - before
@@ -374,6 +382,10 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
     with observed(cluster, "write all keys", steps):
         load(port, transactions(keys, size), "Results", timeout_s=_TIMEOUT_S)
     until_calm(cluster)
+    with observed(cluster, "put and get scattered keys", steps):
+        for number, (method, proof) in enumerate(_PROOFS.items()):
+            load(port, single(method, keys, size, number), proof, timeout_s=_TIMEOUT_S)
+    until_calm(cluster)
     costs = costs_us(cluster, port, keys, size)
     memory = [round(each.memory().resident / 1024) for each in cluster.processes]
     with observed(cluster, "list with values", steps):
@@ -423,8 +435,9 @@ def show(found: Sequence[dict[str, Any]]) -> str:
         lines.append(f"| {each['keys']:,} | " + " | ".join(map(str, row)) + " |")
     lines += [
         "",
-        "| keys | during | took s | slowest health ms | write ms | read ms | sync ms | failed | elections |",
-        "|---:|---|---:|---:|---:|---:|---:|---:|---:|",
+        "| keys | during | took s | slowest health ms | write ms | read ms | sync ms | most MiB | failed "
+        "| elections |",
+        "|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for each in found:
         for step in each["steps"]:
@@ -433,7 +446,7 @@ def show(found: Sequence[dict[str, Any]]) -> str:
             )
             lines.append(
                 f"| {each['keys']:,} | {step['name']} | {step['took_s']} | {slowest} "
-                f"| {step['failed']} | {step['elections']} |"
+                f"| {step['peak_mib']} | {step['failed']} | {step['elections']} |"
             )
     return "\n".join(lines)
 
