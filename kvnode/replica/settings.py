@@ -40,6 +40,8 @@ class ReplicaSettings(Config):
     """Steps of applying entries, some microseconds each, in one turn of the event loop."""
     prepared_keys_min: int = 1000
     """A deletion of fewer keys holds others up for some 20 ms at most: it is not prepared."""
+    unprepared_bytes_max: int = 16 * 1024 * 1024
+    """A deletion that would take more memory is prepared in its own place, where that was not done before."""
     promote_lag_entries: int = 200
     promote_stable_s: float = 1.0
     """A learner is promoted once it has stayed within this lag for this long (RC-44)."""

@@ -120,7 +120,10 @@ class Engine(Protocol):
         ...
 
     def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
-        """Hold a large batch ready for ``writing``, in steps, beside other writes. It is not empty."""
+        """Hold a large batch ready for ``writing``, in steps, beside other writes. It is not empty.
+
+        Its rows are taken a few in each step, and take little memory from then on.
+        """
         ...
 
     def note_empty(self, start: bytes, stop: bytes) -> None:

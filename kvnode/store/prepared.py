@@ -14,23 +14,25 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from bisect import bisect_left
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
+from kvnode.store.acl import without_permit
 from kvnode.store.batch import Batch
 from kvnode.store.change_records import change_bytes, change_key, encode_change, revision_size
 from kvnode.store.commands import HANDLERS, Command
 from kvnode.store.engine import Engine, EngineSnapshot, Prepared, Rows, Write, in_parts
 from kvnode.store.extensions import KvCopy
+from kvnode.store.idempotency import Idempotent
 from kvnode.store.kv import KvDeleteTree, delete_rows
 from kvnode.store.locks import SessionDestroy
 from kvnode.store.records import DIGEST_MASK, HELD, KV, MARK_BYTES, SERVICES, Meta, key_range
 from kvnode.store.registry import Deregister
 from kvnode.store.registry_records import fold
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps, drained, free
+from kvnode.store.steps import Steps, finish, free
 from kvnode.store.txn import Txn, Verb
 
 CHANGED_MAX: Final = 1000
@@ -43,12 +45,15 @@ _KEYS_PER_SERVICE: Final = 4
 """To remove a service with a check takes as long as to release so many keys."""
 _TREES_MAX: Final = 8
 """Of one transaction, looked at to find a large one."""
-_ROWS_AT_ONCE: Final = 256
-"""Of a tree, gathered before they are put aside."""
+_ROWS_AT_ONCE: Final = 16
+"""Of a tree, deleted in one step."""
 
 
 def parts_of(command: Command) -> list[Command]:
     """Return what may be worth preparing of a command: itself, or the trees that a transaction deletes."""
+    command = without_permit(command)
+    if isinstance(command, Idempotent):
+        command = command.command
     if not isinstance(command, Txn):
         return [command] if extent_of(command) is not None else []
     trees: list[Command] = [KvDeleteTree(op.key) for op in command.ops if op[0] == Verb.DELETE_TREE]
@@ -114,13 +119,15 @@ class PreparedEntry(ABC):
     def _prepare(self) -> Steps[None]:
         with closing(self._snapshot):
             rows = yield from self._compute()
-        if rows is not None:
-            self._rows = yield from self._engine.preparing(rows)
+            if rows is not None:
+                self._rows = yield from self._engine.preparing(rows)
         self.is_ready = True
 
     @abstractmethod
     def _compute(self) -> Steps[Iterable[Write] | None]:
-        """Carry the command out on the snapshot; return what it writes, if anything."""
+        """Carry the command out on the snapshot; return what it writes, if anything. That may be computed
+        while it is taken.
+        """
 
     @abstractmethod
     def notice(self, overlay: Collection[bytes]) -> bool:
@@ -202,19 +209,19 @@ class PreparedTree(PreparedEntry):
             written.read_from(self._snapshot)
             yield from written.make_room(self.at, *self._range)
             written.read_from(self._engine)
-        # Not in one dictionary: for a million keys it would grow in steps of 0.1 s.
-        aside: list[dict[bytes, bytes | None]] = []
-        with closing(self._snapshot.scan(*self._range)) as rows:
-            while (yield from delete_rows(written, self.at, self._measured(rows))):
-                aside.append(written.overlay)
-                written.overlay = {}
-        return (row for part in drained(aside) for row in part.items()) if aside else None
+        rows = self._deleting()
+        first = next(rows, None)
+        return None if first is None else chain([first], rows)
 
-    def _measured(self, rows: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
-        for row in islice(rows, _ROWS_AT_ONCE):
-            self.keys += 1
-            self._history_bytes += _history_bytes(*row)
-            yield row
+    def _deleting(self) -> Iterator[Write]:
+        """Delete the keys as their rows are taken: all of these together may not fit into memory."""
+        written = self._written
+        with closing(self._snapshot.scan(*self._range)) as rows:
+            while some := list(islice(rows, _ROWS_AT_ONCE)):
+                self.keys += finish(delete_rows(written, self.at, some))
+                self._history_bytes += sum(_history_bytes(raw, old) for raw, old in some)
+                done, written.overlay = written.overlay, {}
+                yield from done.items()
 
     def notice(self, overlay: Collection[bytes]) -> bool:
         """Keep what the keys of the tree were."""
@@ -259,6 +266,9 @@ class PreparedTree(PreparedEntry):
                 batch.history_floor < self.at
                 and size + sum(_history_bytes(raw, row) for raw, row in rows if row) <= stop
             )
+        before = self._before
+        if not self._changed and batch.history_limit == before.history_limit:
+            return batch.history_bytes >= before.history_bytes or size - _SLACK > stop
         gone = sum(_history_bytes(raw, row) for raw, row in self._changed.items() if row)
         return size - gone - _SLACK > stop
 

@@ -6,7 +6,7 @@ may let others have their turn there. What it does is the same wherever it pause
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
@@ -54,13 +54,6 @@ def finish(steps: Steps[T]) -> T:
             return outcome
         if job is not None:
             job()
-
-
-def drained(items: list[T]) -> Iterator[T]:
-    """Yield the items of a list and take them out of it: to free all at the end would be one long step."""
-    items.reverse()
-    while items:
-        yield items.pop()
 
 
 def free(rows: dict[bytes, bytes | None]) -> Steps[None]:

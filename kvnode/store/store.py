@@ -78,6 +78,9 @@ TOLD: Final = 8
 LOOKED_AT_MAX: Final = 1024 * 1024
 """Bytes that are read to find out whether a tree is large."""
 
+DELETED_OVERHEAD: Final = 500
+"""Bytes that a batch takes for a deleted key and its history, besides three times the key, and the record."""
+
 
 class Moment(NamedTuple):
     """A state of the store, as somebody sees it."""
@@ -271,6 +274,23 @@ class Store:
                 if number >= rows_max or size > LOOKED_AT_MAX:
                     return None
         return number * weight
+
+    def unprepared_tree(self, at: int, command: Command, bytes_max: int) -> Steps[Command | None]:
+        """Return the deletion of a tree in the entry ``at`` that is not prepared, and so would take more
+        memory than this.
+        """
+        parts, prepared = parts_of(command), self._prepared
+        if prepared is not None and prepared.at == at and prepared.command in parts:
+            return None
+        for tree in [part for part in parts if isinstance(part, KvDeleteTree)]:
+            size = 0
+            with closing(self.engine.scan(*key_range(KV, tree.prefix))) as rows:
+                for raw, record in rows:
+                    size += 3 * len(raw) + len(record) + DELETED_OVERHEAD
+                    if size > bytes_max:
+                        return tree
+                    yield
+        return None
 
     def prepare(self, command: Command, at: int) -> PreparedEntry:
         """Begin to prepare the entry ``at``, instead of what was prepared before. No entry is being applied.

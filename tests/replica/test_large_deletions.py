@@ -393,3 +393,19 @@ def test_a_deletion_whose_turn_does_not_come_says_so(level: int, timeouts: int) 
     cluster.until(lambda: all(answers.calls for answers in before))
     assert [answers.error for answers in before] == [None, None]
     alike(cluster)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_tree_that_nobody_has_prepared_is_not_held_in_memory(
+    used: list[bool], in_transaction: bool
+) -> None:
+    """As when a node applies its log after a start: it would run out of memory at each one."""
+    cluster, leader = filled(prepared_keys_min=10**9, unprepared_bytes_max=KEYS * 300)
+    txn = Txn((TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.DELETE, b"other")), 0)
+    tree = txn if in_transaction else KvDeleteTree(b"big/")
+    asked = [leader.ask(KvDeleteTree(b"big/1")), leader.write(b"big/before")]
+    asked += [leader.ask(tree), leader.write(b"big/after")]
+    cluster.until(lambda: all(answers.calls for answers in asked))
+    alike(cluster)
+    assert used == [True] * 3
+    assert list_keys(leader.replica.store) == [b"big/after"]

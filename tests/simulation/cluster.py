@@ -443,6 +443,7 @@ def _settings(swarm: Swarm) -> ReplicaSettings:
         heartbeat_ms=swarm.heartbeat_ticks * tick_ms,
         apply_steps_max=swarm.apply_steps_max,
         prepared_keys_min=swarm.prepared_keys_min,
+        unprepared_bytes_max=swarm.prepared_keys_min * 1000,
         long_write_bytes=swarm.long_write_bytes,
         unapplied_bytes_max=swarm.unapplied_bytes_max,
         bootstrap_expect=swarm.size,

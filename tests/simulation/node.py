@@ -39,7 +39,7 @@ from tests.simulation.clock import NodeClock, World, derive
 from tests.simulation.disk import Faults, SimCrash, SimDisk
 from tests.simulation.network import Network, SimTransport
 from tests.simulation.threads import SimJournal, SimWorker
-from tests.store.memory import MemoryEngine, MemoryEngineFactory, PreparedRows
+from tests.store.memory import MemoryEngine, MemoryEngineFactory, PreparedRows, taken
 
 DATA = "/data"
 CAPACITY = 4 << 20
@@ -98,7 +98,7 @@ class _SlowEngine(_Engine):
         super().write(rows)
 
     def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
-        rows = list(batch)
+        rows = yield from taken(batch)
         yield lambda: self._worked(len(rows))
         return PreparedRows(rows)
 

@@ -84,6 +84,15 @@ class PreparedRows:
         self.rows = []
 
 
+def taken(batch: Iterable[Write]) -> Steps[list[Write]]:
+    """Take rows one in a step: they may be computed meanwhile."""
+    rows = []
+    for row in batch:
+        rows.append(row)
+        yield
+    return rows
+
+
 class MemoryEngine:
     """An ordered map in memory, see ``Engine``."""
 
@@ -118,7 +127,7 @@ class MemoryEngine:
 
     def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
         """Keep a copy, after a job."""
-        rows = list(batch)
+        rows = yield from taken(batch)
         yield lambda: None
         return PreparedRows(rows)
 

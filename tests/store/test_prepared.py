@@ -35,8 +35,7 @@ from tests.store.test_steps import Entries, at_once, listening, rows
 
 def preparable(command: Command | None) -> Command | None:
     """Return what can be prepared of a command, or None."""
-    inner = command.command if isinstance(command, Idempotent) else command
-    return None if inner is None else next(iter(parts_of(inner)), None)
+    return None if command is None else next(iter(parts_of(command)), None)
 
 
 @pytest.fixture

@@ -9,7 +9,8 @@ RocksDB does not notice every loss, and these are found here when an engine is o
 - a manifest without its end leaves a hole in the middle of the data: ``milestones``;
 - a record of a type that only recycled files have would be read for ever: ``records``.
 
-``lock`` opens an engine also where the file system has no locks; ``batches`` adds large batches in steps.
+``lock`` opens an engine also where the file system has no locks; ``batches`` adds large batches in steps,
+and very large ones become a ``table``, after ``sorting``.
 ``recent`` keeps single keys in memory, as far as ``memory`` finds some to spare.
 ``priority`` lets compaction give way to requests.
 """

@@ -22,9 +22,7 @@ from kvnode.replica.node import Node
 from kvnode.replica.requests.pending import KEPT, PendingRequests, WriteRequest
 from kvnode.replica.requests.preparer import Preparer
 from kvnode.replica.requests.service import LEVELS
-from kvnode.store.acl import without_permit
 from kvnode.store.commands import Command
-from kvnode.store.idempotency import Idempotent
 from kvnode.store.kv import KvDeleteTree
 from kvnode.store.prepared import parts_of
 
@@ -115,7 +113,7 @@ class LargeDeletions:
 
     def _large_part(self, request: WriteRequest) -> Command | None:
         node = self._node
-        return node.store.large_part(_command_of(request), node.settings.prepared_keys_min)
+        return node.store.large_part(request.command, node.settings.prepared_keys_min)
 
     def take_due(self) -> list[WriteRequest]:
         """Return the one that is to be proposed now, before everything else; most of the time none.
@@ -228,10 +226,4 @@ class LargeDeletions:
 
 def may_be_large(request: WriteRequest) -> bool:
     """Whether a write is of a kind that may be kept, whatever this node's store holds."""
-    return bool(parts_of(_command_of(request)))
-
-
-def _command_of(request: WriteRequest) -> Command:
-    """Return what a write does, whoever may do it and however often it is sent."""
-    command = without_permit(request.command)
-    return command.command if isinstance(command, Idempotent) else command
+    return bool(parts_of(request.command))

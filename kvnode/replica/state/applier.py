@@ -26,6 +26,8 @@ from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.state.restoring import Rebuilt, Restorer
 from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
+from kvnode.store.kv import KvSet
+from kvnode.store.prepared import parts_of
 from kvnode.store.restore import RestoreDrop, RestoreFinish
 from kvnode.store.results import Result
 from kvnode.store.steps import Job, Steps, take_share
@@ -175,7 +177,7 @@ class Applier:
     def _applying(self, committed: Sequence[Entry]) -> Steps[None]:
         pending, store = self._pending, self._node.store
         # What is prepared is a batch of its own.
-        alone = () if store.prepared is None else (store.prepared.at, store.prepared.at + 1)
+        alone = [] if store.prepared is None else [store.prepared.at, store.prepared.at + 1]
         batch: list[tuple[int, Command | None]] = []
         first = size = 0
         membership_changed = False
@@ -197,6 +199,15 @@ class Applier:
                     self._begin_restore(committed[at], command, committed[at + 1 :])
                     return
                 batch, first, membership_changed = [], at, False
+            elif type(command) is not KvSet and parts_of(command):
+                bytes_max = self._node.settings.unprepared_bytes_max
+                tree = yield from store.unprepared_tree(index, command, bytes_max)
+                if tree is not None:
+                    # Too late to spare others the wait; but so its rows are not all in memory at once.
+                    yield from self._run(committed[first:at], batch, membership_changed)
+                    batch, first, membership_changed = [], at, False
+                    store.prepare(tree, index)
+                    alone = [index + 1]
             batch.append((index, command))
         yield from self._run(committed[first:], batch, membership_changed)
 
