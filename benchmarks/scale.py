@@ -3,9 +3,10 @@
     python benchmarks/scale.py [--keys 1000,100000] [--value-bytes 100] [--watchers 10,10000]
 
 For each number of keys three fresh nodes are filled and measured: processor time of an ordinary put and get,
-memory, a restart, and every kind of request whose work grows with the data or with the clients. During each,
-another process asks all nodes for their health, writes and reads, and notes the slowest answer of each kind,
-and the slowest sync of the disk itself. The most memory that a node took is noted too.
+in turns with a cluster of 1,000 keys; memory, a restart, and every kind of request whose work grows with the
+data or with the clients. During each, another process asks all nodes for their health, writes and reads, and
+notes the slowest answer of each kind, and the slowest sync of the disk itself. A node's most memory is
+noted too.
 """
 
 from __future__ import annotations
@@ -53,13 +54,17 @@ _STEADY_S = 5
 """For how long their keys change, and one client sends large values."""
 _PAGE = 100_000
 """Keys in one answer to a list."""
-_OPERATIONS = 25_000
+_OPERATIONS = 10_000
 """Puts, or gets, in a row."""
-_ROUNDS = 4
-"""Of both, from which the cost of one is taken, after one that is not counted: the first reads of a large
-state load it into the cache."""
+_ROUNDS = 10
+"""Of both, from which the cost of one is taken."""
 _PROOFS = {"PUT": "true", "GET": "ModifyIndex"}
 """What their answers contain."""
+_FEW = 1_000
+"""Keys of the cluster that costs are compared with."""
+_HISTORY = 110_000
+"""Writes after which the history is full. From then on each write also makes a node forget one, so costs are
+measured after that many, however few keys there are."""
 _PAUSE_S = 0.02
 _AFTER_S = 1.0
 _TIMEOUT_S = 600.0
@@ -171,14 +176,15 @@ def term_of(cluster: ManyKvnode) -> int:
 # --- the steps -------------------------------------------------------------------------------------------
 
 
-def transactions(keys: int, value_bytes: int) -> Iterator[bytes]:
-    """Requests that write all keys."""
-    rng = Random(keys)
-    for first in range(0, keys, _PER_TXN):
+def transactions(keys: int, value_bytes: int, at_least: int = 0) -> Iterator[bytes]:
+    """Requests that write all keys, and again until they have written ``at_least`` so many."""
+    writes = max(keys, at_least)
+    rng = Random(writes)
+    for first in range(0, writes, _PER_TXN):
         sets = []
-        for number in range(first, min(keys, first + _PER_TXN)):
+        for number in range(first, min(writes, first + _PER_TXN)):
             value = b64encode(rng.randbytes(value_bytes)).decode()
-            sets.append({"KV": {"Verb": "set", "Key": f"big/{number:08}", "Value": value}})
+            sets.append({"KV": {"Verb": "set", "Key": f"big/{number % keys:08}", "Value": value}})
         yield put("/v1/txn", sets)
 
 
@@ -223,17 +229,27 @@ def single(method: str, keys: int, value_bytes: int, number: int) -> Iterator[by
         yield head.encode() + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
 
 
-def costs_us(cluster: ManyKvnode, port: int, keys: int, value_bytes: int) -> dict[str, float]:
-    """Return processor time of all nodes for a put and for a get, in microseconds."""
+def leader_port(cluster: ManyKvnode) -> int:
+    return cluster.http_ports[cluster.leader()]
+
+
+def compare_costs(clusters: dict[ManyKvnode, int], value_bytes: int) -> dict[str, float]:
+    """Return the processor time of the first cluster for a put and for a get, in microseconds, and as a
+    multiple of the second one's. Each has so many keys. They take turns: the machine's speed changes.
+    """
     costs: dict[str, float] = {}
     for first, (method, proof) in enumerate(_PROOFS.items(), 1):
-        before = sum(cluster.cpu_s())
+        before = {cluster: sum(cluster.cpu_s()) for cluster in clusters}
         for number in range(first * _ROUNDS, (first + 1) * _ROUNDS):
-            load(port, single(method, keys, value_bytes, number), proof, timeout_s=_TIMEOUT_S)
+            for cluster, keys in clusters.items():
+                requests = single(method, keys, value_bytes, number)
+                load(leader_port(cluster), requests, proof, timeout_s=_TIMEOUT_S)
         if method == "PUT":
-            until_calm(cluster)  # compaction is a cost of the puts, and none of the gets
-        spent = sum(cluster.cpu_s()) - before
+            for cluster in clusters:
+                until_calm(cluster)  # compaction is a cost of the puts, and none of the gets
+        spent, beside = (sum(cluster.cpu_s()) - before[cluster] for cluster in clusters)
         costs[f"{method.lower()}_us"] = round(spent / _ROUNDS / _OPERATIONS * 1e6)
+        costs[f"{method.lower()}_ratio"] = round(spent / beside, 2)
     return costs
 
 
@@ -380,13 +396,16 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
     steps: list[Step] = []
     archive = cluster.directory / "archive.snap"
     with observed(cluster, "write all keys", steps):
-        load(port, transactions(keys, size), "Results", timeout_s=_TIMEOUT_S)
+        load(port, transactions(keys, size, _HISTORY), "Results", timeout_s=_TIMEOUT_S)
     until_calm(cluster)
     with observed(cluster, "put and get scattered keys", steps):
         for number, (method, proof) in enumerate(_PROOFS.items()):
             load(port, single(method, keys, size, number), proof, timeout_s=_TIMEOUT_S)
     until_calm(cluster)
-    costs = costs_us(cluster, port, keys, size)
+    with running(LargeKvnode, options.data_dir) as few:
+        load(leader_port(few), transactions(_FEW, size, _HISTORY), "Results", timeout_s=_TIMEOUT_S)
+        until_calm(few)
+        costs = compare_costs({cluster: keys, few: _FEW}, size)
     memory = [round(each.memory().resident / 1024) for each in cluster.processes]
     with observed(cluster, "list with values", steps):
         list_all(port, "big/")
@@ -427,11 +446,12 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
 def show(found: Sequence[dict[str, Any]]) -> str:
     """Return a table of the costs by number of keys, and one of the steps."""
     lines = [
-        "| keys | put, CPU µs | get, CPU µs | memory MiB | restart s |",
-        "|---:|---:|---:|---:|---:|",
+        f"| keys | put, CPU µs | ratio to {_FEW:,} keys | get, CPU µs | ratio | memory MiB | restart s |",
+        "|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for each in found:
-        row = [each[name] for name in ("put_us", "get_us", "memory_mib", "restart_s")]
+        names = ("put_us", "put_ratio", "get_us", "get_ratio", "memory_mib", "restart_s")
+        row = [each[name] for name in names]
         lines.append(f"| {each['keys']:,} | " + " | ".join(map(str, row)) + " |")
     lines += [
         "",
