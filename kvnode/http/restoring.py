@@ -43,9 +43,8 @@ STALLED_S: Final = 60.0
 """A restore is given up when no piece could be staged for so long."""
 FINISH_S: Final = 600.0
 """For how long the last entry is waited for: a large state takes a while to build."""
-_SETTLE_S: Final = 0.5
-_SETTLE_PER_PIECE_S: Final = 0.005
-"""Time for the nodes to build in the last pieces. Others' writes wait for what is left at the last entry."""
+_PREPARED_PER_PIECE_S: Final = 0.1
+"""A voter that needs longer to build the pieces in is in trouble, and not waited for."""
 REGISTERED_AT_ONCE: Final = 100
 _SUPERSEDED: Final = "another restore began meanwhile; this one was given up"
 
@@ -91,7 +90,8 @@ class Restore:
                 if not result.value:
                     raise Refusal(500, _SUPERSEDED)
                 number += 1
-            await asyncio.sleep(min(number * _SETTLE_PER_PIECE_S, _SETTLE_S))
+            wait_s = min(number * _PREPARED_PER_PIECE_S, STALLED_S)
+            await wait_for(partial(self._replica.await_restore_prepared, wait_s))
             access = await self._take_over(loaded.access)
             registered = await self._register(loaded.registrations)
             queries = await self._add_queries(loaded.queries)

@@ -227,6 +227,12 @@ class ReplicaFacade(Protocol):
         """
         ...
 
+    def await_restore_prepared(self, wait_s: float, done: Done[None]) -> None:
+        """Wait until every voter has built in the pieces of a restore, as far as it can be reached and tells,
+        and for ``wait_s`` at most. At the last entry everybody would wait for what is left. No errors.
+        """
+        ...
+
     def status(self) -> Status:
         """A snapshot of this node's state. Cheap, never blocks."""
         ...

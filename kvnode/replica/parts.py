@@ -81,7 +81,7 @@ from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.comparison import Comparison
 from kvnode.replica.state.history import HistoryKeeper
 from kvnode.replica.state.recovery import recover
-from kvnode.replica.state.restoring import Restorer
+from kvnode.replica.state.restoring import Restorer, await_prepared
 from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
 from kvnode.replica.state.upkeep import Upkeep
 from kvnode.replica.status import describe
@@ -284,6 +284,9 @@ class Parts(Node):
         self.read_now = self.intake.read_now
         self.pods = partial(pods.ask, self, self.book, self.read)
         self.pod_values = partial(pods.ask_values, self, self.pods)
+        self.await_restore_prepared = partial(
+            await_prepared, self, self._when_restore_prepared, self.book.hello_of
+        )
         self.stop = self.departure.begin
         self.renew_session = self.renewals.renew
         self.ask_upgrade, self.finalize_upgrade = self.upgrade.ask, self.upgrade.finalize
@@ -341,7 +344,12 @@ class Parts(Node):
             "has_room": self.handover.serve_has_room,
             "prepare": self.preparer.serve_prepare,
             "prepare_command": self.preparer.serve_prepare_command,
+            "restore_prepared": lambda _sender, _payload, done: self._when_restore_prepared(done),
         }
+
+    def _when_restore_prepared(self, done: Done[Any]) -> None:
+        """After the read this node has applied all pieces that anybody was told of."""
+        self.read(Consistency.CONSISTENT, lambda _view, _error: self.restorer.when_prepared(done))
 
     def _serve_pod(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         self.read(Consistency.STALE, lambda _view, _error: done(pods.describe(self), None))

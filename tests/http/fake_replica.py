@@ -222,6 +222,9 @@ class FakeReplica:
     def read_now(self, consistency: Consistency) -> ReadView | None:
         return self.view_now
 
+    def await_restore_prepared(self, wait_s: float, done: Any) -> None:
+        self._complete(lambda: done(None, None))
+
     def status(self) -> Status:
         return self.state
 

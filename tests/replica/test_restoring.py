@@ -493,3 +493,28 @@ def test_a_restored_session_of_a_foreign_node_stays_for_a_minute() -> None:
     assert leader.replica.store.session(HOLDER) is not None
     cluster.until(lambda: leader.replica.store.session(HOLDER) is None, 20)
     alike(cluster)
+
+
+@pytest.mark.parametrize("slow", [0, 1, 2])
+@pytest.mark.parametrize("recovers", [True, False])
+def test_the_last_entry_waits_until_the_voters_have_built_the_pieces_in(
+    slow: int, recovers: bool
+) -> None:
+    """Else everybody's writes, or the reads of one node, wait for that. But not for one that is stuck."""
+    cluster = Cluster(3)
+    for machine in cluster.machines:
+        machine.level = 1
+    cluster.found().led_by(0)
+    queue = cluster.machines[slow].worker.queue
+    queue.hold = True
+    ask(cluster, cluster.machines[1], pieces(ROWS, 3)[:-1])
+    answers = Answers()
+    cluster.machines[1].replica.await_restore_prepared(3.0, answers)
+    cluster.run(2.0)
+    assert answers.calls == 0
+    if recovers:
+        queue.hold = False
+        queue.release()
+    cluster.until(lambda: answers.calls, 0.5 if recovers else 1.5)
+    cluster.run(3.0)
+    assert (answers.calls, answers.error) == (1, None)

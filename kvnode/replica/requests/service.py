@@ -30,6 +30,7 @@ FOR_MEMBERS = frozenset(
         "value",
         "prepare",
         "prepare_command",
+        "restore_prepared",
     }
 )
 """Methods that only a node of the same cluster may ask for."""
@@ -42,6 +43,7 @@ LEVELS: Final = {
     "value": 1,
     "prepare": 1,
     "prepare_command": 1,
+    "restore_prepared": 1,
     "write of a large deletion": 1,
 }
 """Methods that version 0.1.0 does not know: asked only of peers whose ``Hello.level`` is as high. And since

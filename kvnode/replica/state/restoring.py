@@ -7,10 +7,15 @@ got a snapshot, has prepared less, and has more to do at the end. The outcome is
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
 from kvnode.errors import DiskFull, KvnodeError, MustStop
-from kvnode.ports import Done
-from kvnode.raft.types import Index
+from kvnode.ports import Done, Hello
+from kvnode.raft.types import Index, NodeId
 from kvnode.replica.node import Node
+from kvnode.replica.requests.service import LEVELS
 from kvnode.store.engine import Engine, EngineFactory
 from kvnode.store.restore import Rebuild, RestoreFinish
 
@@ -32,6 +37,7 @@ class Restorer:
         """Something may be prepared."""
         self._rebuild: Rebuild | None = None
         """What is prepared; only jobs of the worker touch it."""
+        self._waiting: list[Done[Any]] = []
 
     def staging_changed(self, is_gone: bool) -> None:
         """There is another piece, or all of them were dropped."""
@@ -69,8 +75,18 @@ class Restorer:
                 self._prepare()
             elif isinstance(error, MustStop) and not isinstance(error, DiskFull):
                 node.fail(error)
+            self._answer()
 
         node.worker.submit(job, done)
+
+    def when_prepared(self, done: Done[Any]) -> None:
+        """Answer when nothing more is going to be prepared of the pieces that this node has applied."""
+        self._waiting.append(done)
+        self._answer()
+
+    def _answer(self) -> None:
+        while self._waiting and not self._is_preparing:
+            self._waiting.pop()(None, None)
 
     def discard(self) -> None:
         """Forget what is prepared, before the worker does anything else that it is asked for from now on."""
@@ -108,3 +124,31 @@ class Restorer:
                 self.close()
 
         self._node.worker.submit(job, done)
+
+
+def await_prepared(
+    node: Node,
+    here: Callable[[Done[Any]], None],
+    hello_of: Callable[[NodeId], Hello | None],
+    wait_s: float,
+    done: Done[None],
+) -> None:
+    """See ``ReplicaFacade.await_restore_prepared``; ``here`` answers for this node."""
+    raft = node.raft
+    peers = [
+        peer
+        for peer in sorted(raft.membership.voters - {raft.id})
+        if (hello := hello_of(peer)) is not None and hello.level >= LEVELS["restore_prepared"]
+    ]
+    missing = {raft.id, *peers}
+
+    def answered(voter: NodeId, _value: object = None, _error: KvnodeError | None = None) -> None:
+        if voter in missing:
+            missing.remove(voter)
+            if not missing:
+                done(None, None)
+
+    node.scheduler.call_later(wait_s, partial(answered, raft.id))
+    here(partial(answered, raft.id))
+    for peer in peers:
+        node.transport.request(peer, "restore_prepared", None, wait_s, partial(answered, peer))
