@@ -29,7 +29,7 @@ def document() -> dict[str, Any]:
     """Return what a node answers at ``/openapi.json``."""
     nothing = cast("Any", None)  # no handler is called
     context = HttpContext(replica=nothing, settings=HttpSettings(node_name=""))
-    return openapi.describe(build_routes(context, nothing, Shared(), nothing))
+    return openapi.describe(build_routes(context, Shared(), nothing))
 
 
 def lines() -> Iterator[str]:

@@ -21,6 +21,7 @@ from kvnode.replica.facade import ReadView, ReplicaFacade
 from kvnode.replica.watches import Watches
 from kvnode.store.commands import Command
 from kvnode.store.results import Result
+from kvnode.store.steps import Steps
 from kvnode.store.store import Store
 
 
@@ -154,7 +155,7 @@ class Write:
     def __init__(
         self,
         command: Command,
-        answer: Callable[[Result], Response],
+        answer: Callable[[Result], Response | Steps[Response]],
         v1: bool = True,
         anew: Operation | None = None,
     ) -> None:
@@ -162,7 +163,8 @@ class Write:
 
         Args:
             command: What to do.
-            answer: Not asked when the state of the data refused the command.
+            answer: Not asked when the state of the data refused the command. It returns the steps of a
+                long answer, which are taken in later turns.
             v1: Whether the route is one of Consul's.
             anew: Of a change of the access rules: how to begin again when others have changed them
                 meanwhile. It has been judged by its route.

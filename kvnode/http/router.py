@@ -52,10 +52,6 @@ class Route(NamedTuple):
         return self.path.startswith("/v1/")
 
 
-RunRoute = Callable[[Route, Request], Coroutine[Any, Any, Response | Stream]]
-"""``Runner.run``, for a handler that has more to do after its operation."""
-
-
 class Match(NamedTuple):
     """A route and the path that led to it."""
 

@@ -90,7 +90,7 @@ class HttpServer:
         self._replica, self._access = context.replica, access
         runner = Runner(context.replica, lists, self._blocking, settings, access)
         self.registry = build_registry(context, self.recorder, self.gate)
-        self.router = Router(build_routes(context, runner.run, lists.shared, self.registry, access))
+        self.router = Router(build_routes(context, lists.shared, self.registry, access))
         self.clients = (
             ClientLimits(settings, self.recorder, access) if settings.limits_clients else None
         )

@@ -7,7 +7,7 @@ from prometheus_client import CollectorRegistry
 from kvnode.http import openapi
 from kvnode.http.access import AccessControl
 from kvnode.http.context import HttpContext
-from kvnode.http.router import Route, RunRoute
+from kvnode.http.router import Route
 from kvnode.http.routes import absent
 from kvnode.http.routes.acl import AclRoutes
 from kvnode.http.routes.agent import AgentRoutes
@@ -31,7 +31,6 @@ from kvnode.http.shared import Shared
 
 def build_routes(
     context: HttpContext,
-    run_route: RunRoute,
     shared: Shared,
     registry: CollectorRegistry,
     access: AccessControl | None = None,
@@ -42,7 +41,7 @@ def build_routes(
         *KeyRoutes(settings).routes(),
         *Feeds(replica, settings).routes(),
         *SessionRoutes(settings).routes(),
-        *TxnRoute(settings, run_route).routes(),
+        *TxnRoute(settings).routes(),
         *CatalogRoutes(settings, shared).routes(),
         *RegistrationRoutes(settings).routes(),
         *QueryRoutes(replica, access, settings).routes(),

@@ -7,17 +7,16 @@ are to be told, and nothing is proposed. The results of whole trees are told a l
 
 from __future__ import annotations
 
-import asyncio
 import sys
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.seen import judge_transaction
 from kvnode.go_json import Members, kind_of, load
 from kvnode.go_text import quote
 from kvnode.http import errors
-from kvnode.http.bodies import Stream
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import entry_json
 from kvnode.http.items import ARRAY, Body, Layout
@@ -29,7 +28,7 @@ from kvnode.http.query import Options
 from kvnode.http.registry import registration_bodies as bodies
 from kvnode.http.registry.members import TXN, TXN_KV, TXN_RECORD
 from kvnode.http.registry.registry_json import Json, check_json, node_json, service_json
-from kvnode.http.router import Route, RunRoute
+from kvnode.http.router import Route
 from kvnode.http.session_ids import canonical
 from kvnode.replica.facade import ReadView
 from kvnode.store.fields import checker
@@ -40,7 +39,6 @@ from kvnode.store.steps import Steps
 from kvnode.store.store import Moment, Store
 from kvnode.store.txn import WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.view import View
-from kvnode.turns import Share
 
 _VERBS: Final = {
     verb.name.lower().replace("_", "-"): verb for verb in Verb if verb is not Verb.UNKNOWN
@@ -59,16 +57,15 @@ _RESULTS: Final = b'{"Results":['
 _NO_RESULTS: Final = b'{"Results":null,'
 _PAIRS_AT_ONCE: Final = 128
 """An answer with more is told a little at a time."""
+_PAIRS_IN_A_STEP: Final = 8
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 
 
 class TxnRoute:
     """The handler."""
 
-    def __init__(self, settings: HttpSettings, run_route: RunRoute) -> None:
+    def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
-        self._run_route = run_route
-        self._share = Share(settings.list_turn_s)
 
     def routes(self) -> tuple[Route, ...]:
         """Declare it."""
@@ -79,7 +76,7 @@ class TxnRoute:
         route = Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, summary=summary)
         return (route._replace(needs=by_data),)
 
-    def run(self, request: Request) -> Read | Write | Coroutine[Any, Any, Response | Stream]:
+    def run(self, request: Request) -> Read | Write:
         """Do several operations in one step: all of them, or none."""
         settings = self._settings
         gathered = _Gathered(settings)
@@ -96,39 +93,7 @@ class TxnRoute:
                 gathered.add(Members(item, "", "api.TxnOp"))
         except ValueError as error:
             raise Refusal(400, f"Failed to parse body: {error}") from error
-        telling = gathered.telling(request.options)
-        operation = gathered.operation(telling, request.options)
-        if isinstance(operation, Write) and gathered.gets_tree:
-            return self._write_and_tell(request, operation, telling)
-        return operation
-
-    async def _write_and_tell(
-        self, request: Request, write: Write, telling: _Telling
-    ) -> Response | Stream:
-        """Have it written as any other, and tell a long outcome afterwards.
-
-        That is no list: it needs no store, and nothing may refuse it now that it has taken effect.
-        """
-        kept: list[Result] = []
-
-        def keep(result: Result) -> Response:
-            if len(_outcome(result).pairs) <= _PAIRS_AT_ONCE:
-                return write.answer(result)
-            kept.append(result)
-            return Response(200)
-
-        route = self.routes()[0]._replace(handler=lambda _request: Write(write.command, keep))
-        answer = await self._run_route(route, request)
-        if not kept:
-            return answer
-        body = Body(sys.maxsize, ARRAY, "")
-        for _ in telling.steps(_outcome(kept[0]), b"", body):
-            if not self._share.has_time():
-                body.gather()
-                await self._share.wait()
-        answer = _answer(_WRITE_HEAD % kept.pop().index, body.finish()[0])
-        await asyncio.sleep(0)  # to free the pairs took a part of this turn, and so would sending
-        return answer
+        return gathered.operation(request.options)
 
 
 def _items(document: Any) -> list[Any]:
@@ -151,7 +116,6 @@ class _Gathered:
         """Operations that fail whatever the data is, and why. Their verb is ``UNKNOWN``."""
         self._refused: list[tuple[int, str]] = []
         self._writes = False
-        self.gets_tree = False
 
     def add(self, members: Members) -> None:
         """Take one operation; one that is none of the known kinds is skipped.
@@ -240,29 +204,21 @@ class _Gathered:
     def _append(self, op: TxnOp, *, writes: bool) -> None:
         self._ops.append(op)
         self._writes |= writes
-        self.gets_tree |= op.verb == Verb.GET_TREE
 
-    def telling(self, options: Options) -> _Telling:
-        """Put it together."""
-        ops = tuple(self._ops)
-        reads = any(op.verb in _READING or op.record is not None for op in ops)
-        command = Txn(ops, self._settings.txn_read_bytes_max if reads else 0)
-        datacenter = self._settings.datacenter
-        return _Telling(command, self._doomed, tuple(self._refused), datacenter, options.pretty)
-
-    def operation(self, telling: _Telling, options: Options) -> Read | Write:
+    def operation(self, options: Options) -> Read | Write:
         """Say what is to be done.
 
         Raises:
             Refusal: It only reads, and the options say how in a way that makes no sense.
         """
-        command, refused = telling.command, telling.refused
+        ops, refused = tuple(self._ops), tuple(self._refused)
+        reads = any(op.verb in _READING or op.record is not None for op in ops)
+        command = Txn(ops, self._settings.txn_read_bytes_max if reads else 0)
+        telling = _Telling(
+            command, self._doomed, refused, self._settings.datacenter, options.pretty
+        )
         if self._writes and not refused and not self._doomed:
-
-            def written(result: Result) -> Response:
-                return _answer(_WRITE_HEAD % result.index, telling.body(_outcome(result), b""))
-
-            return Write(command, written)
+            return Write(command, partial(_written, telling))
 
         def evaluate(store: Store, view: ReadView, options: Options) -> Response | Listing:
             head, tail = VARY + JSON_TYPE, b""
@@ -283,9 +239,22 @@ class _Gathered:
 # -- answering ------------------------------------------------------------------------------------
 
 
-def _outcome(result: Result) -> TxnOutcome:
-    assert isinstance(result.value, TxnOutcome), "what a transaction gives"
-    return result.value
+def _written(telling: _Telling, result: Result) -> Response | Steps[Response]:
+    outcome, head = result.value, _WRITE_HEAD % result.index
+    assert isinstance(outcome, TxnOutcome), "what a transaction gives"
+    if len(outcome.pairs) <= _PAIRS_AT_ONCE:
+        return _answer(head, telling.body(outcome, b""))
+    return _long_answer(head, telling, outcome)
+
+
+def _long_answer(head: bytes, telling: _Telling, outcome: TxnOutcome) -> Steps[Response]:
+    """That is no list: it needs no store, and nothing may refuse it now that it has taken effect."""
+    body = Body(sys.maxsize, ARRAY, "")
+    for count, _ in enumerate(telling.steps(outcome, b"", body)):
+        if count % _PAIRS_IN_A_STEP == 0:
+            body.gather()
+            yield
+    return _answer(head, body.finish()[0])
 
 
 def _answer(head: bytes, body: bytes) -> Response:

@@ -1,0 +1,51 @@
+"""The answer to a write may be made in later turns."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from kvnode.http import HttpSettings
+from kvnode.http.messages import Refusal, Response
+from kvnode.http.operations import Write
+from kvnode.http.runner import Runner
+from kvnode.store.kv import KvSet
+from kvnode.store.results import Result
+from kvnode.store.steps import Steps
+from tests.http.fake_replica import FakeReplica
+
+
+async def write(end: Callable[[], Response]) -> tuple[list[Response], list[int]]:
+    """Answer a write in five steps; return what was sent, and the turn of each step."""
+    settings = HttpSettings(node_name="n", list_turn_s=0.0)
+    runner = Runner(FakeReplica(), None, None, settings)  # type: ignore[arg-type]
+    sent: list[Response] = []
+    turns: list[int] = []
+    turn = 0
+
+    def answer(_result: Result) -> Steps[Response]:
+        for _ in range(5):
+            turns.append(turn)
+            yield
+        return end()
+
+    runner.start(Write(KvSet(b"k", b""), answer), sent.append)
+    while turn < 20:
+        await asyncio.sleep(0)
+        turn += 1
+    return sent, turns
+
+
+async def test_a_long_answer_is_made_in_turns_and_sent_once() -> None:
+    response = Response(200)
+    sent, turns = await write(lambda: response)
+    assert sent == [response]
+    assert len(set(turns)) == 5
+
+
+async def test_a_long_answer_that_fails_is_an_error() -> None:
+    def fail() -> Response:
+        raise Refusal(500, "it cannot be told")
+
+    sent, _ = await write(fail)
+    assert [(each.status, each.body) for each in sent] == [(500, b"it cannot be told")]
