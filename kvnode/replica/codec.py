@@ -21,8 +21,13 @@ from kvnode.store.idempotency import Idempotent
 from kvnode.store.kv import KvSet
 from kvnode.store.records import KVPair, named
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
+from kvnode.store.steps import Steps, finish
 
-_pack = msgpack.Packer(use_bin_type=True).pack
+PAIRS_AT_ONCE: Final = 2000
+"""Of a transaction's outcome: to read so many takes 2 ms."""
+
+_packer = msgpack.Packer(use_bin_type=True)
+_pack = _packer.pack
 
 _AROUND: Final = (Idempotent, Permitted)
 """Commands that hold another one, as their last field."""
@@ -126,8 +131,30 @@ def encode_result(result: Result) -> tuple[Any, int, int]:
     return value, index, modify_index
 
 
+def is_long(result: Result) -> bool:
+    """Whether it is too long to be encoded in one turn."""
+    return isinstance(result.value, TxnOutcome) and len(result.value.pairs) > PAIRS_AT_ONCE
+
+
+def encoding_result(result: Result) -> Steps[tuple[Any, int, int]]:
+    """``encode_result`` of one that ``is_long``; yields before each ``PAIRS_AT_ONCE`` pairs."""
+    assert isinstance(result.value, TxnOutcome), "nothing else is long"
+    pairs, *rest = result.value.as_plain()
+    parts = [_packer.pack_array_header(1 + len(rest)), _packer.pack_array_header(len(pairs))]
+    for at in range(0, len(pairs), PAIRS_AT_ONCE):
+        yield
+        parts.append(b"".join(map(_pack, pairs[at : at + PAIRS_AT_ONCE])))
+    yield
+    return b"".join([*parts, *map(_pack, rest)]), result.index, result.modify_index
+
+
 def decode_result(value: Any) -> Result:
-    """A ``Result`` that came over the wire.
+    """``decoding_result`` in one go."""
+    return finish(decoding_result(value))
+
+
+def decoding_result(value: Any) -> Steps[Result]:
+    """A ``Result`` that came over the wire; of a long one, yields before each ``PAIRS_AT_ONCE`` pairs.
 
     Raises:
         RemoteProtocolError: It is none.
@@ -140,7 +167,7 @@ def decode_result(value: Any) -> Result:
             if _is_refusal(answer):
                 return Result(Refused(*answer), index, modify_index)
             if type(answer) is bytes:
-                return Result(_decode_outcome(answer), index, modify_index)
+                return Result((yield from _decoding_outcome(answer)), index, modify_index)
     raise RemoteProtocolError("a forwarded answer is no result")
 
 
@@ -148,18 +175,26 @@ def _is_refusal(answer: Any) -> bool:
     return isinstance(answer, (list, tuple)) and tuple(map(type, answer)) == (int, int, bytes)
 
 
-def _decode_outcome(data: bytes) -> TxnOutcome:
+def _decoding_outcome(data: bytes) -> Steps[TxnOutcome]:
+    unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=len(data) or 1)
+    unpacker.feed(data)
+    pairs: list[KVPair] = []
     try:
-        pairs, errors, *more = msgpack.unpackb(data, use_list=False)
+        members, count = unpacker.read_array_header(), unpacker.read_array_header()
+        for at in range(count):
+            if count > PAIRS_AT_ONCE and at % PAIRS_AT_ONCE == 0:
+                yield
+            pairs.append(_pair(unpacker.unpack()))
+        errors, *more = [unpacker.unpack() for _ in range(members - 1)]
         outcome = TxnOutcome(
-            tuple([KVPair(*pair) for pair in pairs]),
+            tuple(pairs),
             tuple([TxnError(*item) for item in errors]),
             tuple([_record(*item) for records in more for item in records]),
         )
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise RemoteProtocolError(f"a forwarded answer cannot be read: {error}") from error
     if (
-        all(map(_is_pair, outcome.pairs))
+        unpacker.tell() == len(data)
         and all(map(_is_txn_error, outcome.errors))
         and all(map(_is_record, outcome.records))
     ):
@@ -167,8 +202,10 @@ def _decode_outcome(data: bytes) -> TxnOutcome:
     raise RemoteProtocolError("a forwarded answer is no outcome of a transaction")
 
 
-def _is_pair(pair: KVPair) -> bool:
-    return tuple(map(type, pair)) == (bytes, bytes, int, int, int, int, str)
+def _pair(fields: Any) -> KVPair:
+    if tuple(map(type, fields)) != (bytes, bytes, int, int, int, int, str):
+        raise TypeError("a pair has other fields")
+    return named(KVPair, fields)
 
 
 def _is_txn_error(error: TxnError) -> bool:

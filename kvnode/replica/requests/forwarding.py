@@ -30,7 +30,14 @@ from kvnode.errors import (
 )
 from kvnode.ports import Done, Hello, Transport
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.codec import MAY_BE_NEW, decode_foreign, decode_result, encode_result
+from kvnode.replica.codec import (
+    MAY_BE_NEW,
+    decode_foreign,
+    decoding_result,
+    encode_result,
+    encoding_result,
+    is_long,
+)
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.large_deletions import may_be_large
 from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, WriteRequest
@@ -41,6 +48,7 @@ from kvnode.store.commands import Command
 from kvnode.store.extensions import KvCopy
 from kvnode.store.idempotency import Idempotent
 from kvnode.store.results import Result
+from kvnode.store.steps import Steps, finish
 from kvnode.store.txn import PAIR_OVERHEAD, Txn
 
 WRITE_REQUESTS_MAX = 32
@@ -115,6 +123,8 @@ class Forwarder:
         self._refusal = refusal
         self._is_large_deletion = is_large_deletion
         self._window = _Window(None)
+        self.in_turns: Callable[[Steps[None]], None] = finish
+        """Reads the leader's results; see ``Backlog.begin``."""
 
     def follow(self, leader: NodeId | None) -> None:
         """Who leads now. Reads that an earlier leader still has are asked again (RC-33), and so are the
@@ -235,11 +245,7 @@ class Forwarder:
         """Answer one write. False: it was certainly not appended, and waits for a leader again."""
         code, *rest = answer
         if code == "ok":
-            try:
-                self._pending.finish(request, decode_result(rest[0]))
-            except RemoteProtocolError as error:
-                unknown = Timeout(f"the leader's answer is unreadable: {error}")
-                self._pending.finish(request, None, unknown)
+            self.in_turns(self._finishing(request, rest[0]))
             return True
         text, took_effect = str(rest[0]), rest[1]
         if code == "not_leader" and took_effect == "no":
@@ -257,6 +263,13 @@ class Forwarder:
             return False
         self._pending.finish(request, None, kind(text, took_effect=effect))  # type: ignore[arg-type]
         return True
+
+    def _finishing(self, request: WriteRequest, encoded: Any) -> Steps[None]:
+        try:
+            self._pending.finish(request, (yield from decoding_result(encoded)))
+        except RemoteProtocolError as error:
+            unknown = Timeout(f"the leader's answer is unreadable: {error}")
+            self._pending.finish(request, None, unknown)
 
     def _batch_failed(
         self, batch: Sequence[WriteRequest], error: KvnodeError
@@ -333,14 +346,18 @@ def serve_writes(
         return
     is_patient = sender.level >= LEVELS["write of a large deletion"]
     answers: list[Any] = [None] * len(payload)
+    long: dict[int, Result] = {}
     missing = len(payload)
 
     def answered(position: int, result: Result | None, error: KvnodeError | None) -> None:
         nonlocal missing
-        answers[position] = _answer(result, error)
+        if result is not None and is_long(result):
+            long[position] = result
+        else:
+            answers[position] = _answer(result, error)
         missing -= 1
         if missing == 0:
-            done(answers, None)
+            done(_completing(answers, long) if long else answers, None)
 
     for position, data in enumerate(payload):
         try:
@@ -356,6 +373,14 @@ def serve_writes(
             is_patient=is_patient,
             has_company=len(payload) > 1,
         )
+
+
+def _completing(answers: list[Any], long: dict[int, Result]) -> Steps[list[Any]]:
+    """Put the long results in their places, and let go of each."""
+    for position in list(long):
+        answers[position] = ("ok", (yield from encoding_result(long.pop(position))))
+        yield  # to free it took a part of this turn, and so would sending
+    return answers
 
 
 def _answer(result: Result | None, error: KvnodeError | None) -> Sequence[Any]:

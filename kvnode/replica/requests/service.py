@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from types import GeneratorType
 from typing import Any, Final
 
 from kvnode.errors import KvnodeError, NotLeader, RemoteProtocolError
 from kvnode.ports import Done, Hello
 from kvnode.replica.node import Node
+from kvnode.replica.requests.backlog import Backlog
+from kvnode.store.steps import Steps
 
 Method = Callable[[Hello, Any, Done[Any]], None]
-"""Answers a peer's request, now or later, exactly once. Nothing of the payload has been checked."""
+"""Answers a peer's request, now or later, exactly once. Nothing of the payload has been checked. A long
+answer may be given as the steps that make it: see ``Backlog``."""
 
 FOR_ANYBODY = frozenset({"who", "pledge", "join", "invite", "pod", "digest", "lead"})
 FOR_MEMBERS = frozenset(
@@ -58,6 +62,7 @@ class Service:
         assert methods.keys() == FOR_ANYBODY | FOR_MEMBERS, "each method says who may ask for it"
         self._node = node
         self._methods = methods
+        self._backlog = Backlog(node.scheduler)
 
     def handle(
         self,
@@ -78,7 +83,7 @@ class Service:
             fail(NotLeader(node.raft.leader_id))
         else:
 
-            def done(value: Any, error: KvnodeError | None) -> None:
+            def send(value: Any, error: KvnodeError | None) -> None:
                 if error is None:
                     reply(value)
                 else:
@@ -88,4 +93,14 @@ class Service:
                     node.raft.hurry(sender.node_id)
                     node.wake()
 
+            def done(value: Any, error: KvnodeError | None) -> None:
+                if isinstance(value, GeneratorType):
+                    self._backlog.begin(_sending(value, send))
+                else:
+                    send(value, error)
+
             method(sender, payload, done)
+
+
+def _sending(steps: Steps[Any], send: Done[Any]) -> Steps[None]:
+    send((yield from steps), None)

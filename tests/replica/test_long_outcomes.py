@@ -1,0 +1,112 @@
+"""The outcome of a transaction that reads a large tree travels to a follower a slice in each turn."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import msgpack
+import pytest
+
+from kvnode.errors import RemoteProtocolError
+from kvnode.replica import codec
+from kvnode.replica.requests.backlog import Backlog
+from kvnode.store.kv import KvSet
+from kvnode.store.records import KVPair
+from kvnode.store.registry_records import AnyRecord, Node
+from kvnode.store.results import Result, TxnOutcome, TxnRecord
+from kvnode.store.steps import Steps, finish
+from kvnode.store.txn import Txn, TxnOp, Verb
+from tests.replica.harness import Cluster
+
+SLICE = 10
+KEYS = [b"tree/%02d" % number for number in range(45)]
+PAIRS = tuple([KVPair(key, b"v", 1, 2, 3, 4, "") for key in KEYS])
+
+
+@pytest.fixture(autouse=True)
+def short_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(codec, "PAIRS_AT_ONCE", SLICE)
+
+
+def test_neither_node_handles_more_than_a_slice_in_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also of several outcomes at once."""
+    cluster = Cluster(3).found()
+    leader, follower = cluster.led_by(0), cluster.machines[1]
+    for key in KEYS:
+        cluster.ask(leader, KvSet(key, b"v"))
+    turn = 0
+    written: Counter[int] = Counter()
+    read: Counter[int] = Counter()
+    pack, pair = codec._pack, codec._pair
+
+    def packing(value: Any) -> bytes:
+        data = pack(value)
+        written[turn] += data.count(b"tree/")
+        return data
+
+    def reading(fields: Any) -> KVPair:
+        read[turn] += 1
+        return pair(fields)
+
+    def is_answered() -> bool:
+        nonlocal turn
+        turn += 1
+        return all(answers.calls for answers in waiting)
+
+    monkeypatch.setattr(codec, "_pack", packing)
+    monkeypatch.setattr(codec, "_pair", reading)
+    txn = Txn((TxnOp(Verb.DELETE, b"x"), TxnOp(Verb.GET_TREE, b"tree")), 10_000)
+    waiting = [follower.ask(txn) for _ in range(3)]
+    cluster.until(is_answered)
+    for answers in waiting:
+        assert [each.key for each in answers.value.value.pairs] == KEYS
+    for counted in (written, read):
+        assert (max(counted.values()), counted.total()) == (SLICE, 3 * len(KEYS))
+
+
+@pytest.mark.parametrize("records", [(), (TxnRecord(3, AnyRecord.of(Node("", "n", "10.0.0.1"))),)])
+@pytest.mark.parametrize("count", [SLICE + 1, 2 * SLICE, len(PAIRS)])
+def test_slices_make_the_same_bytes(count: int, records: tuple[TxnRecord, ...]) -> None:
+    """So every version reads them."""
+    result = Result(TxnOutcome(PAIRS[:count], (), records), 7)
+    encoded = finish(codec.encoding_result(result))
+    assert encoded == codec.encode_result(result)
+    assert codec.decode_result(encoded) == result
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        msgpack.packb((PAIRS, ()))[:-30],
+        msgpack.packb(((*PAIRS, (b"k",)), ())),
+        msgpack.packb((PAIRS,)),
+        msgpack.packb((PAIRS, ())) + b"x",
+    ],
+    ids=["cut off", "no pair", "no errors", "too long"],
+)
+def test_a_mistake_behind_the_first_slice_is_found(data: bytes) -> None:
+    with pytest.raises(RemoteProtocolError):
+        codec.decode_result((data, 7, 0))
+
+
+def test_short_work_passes_and_work_that_fails_takes_no_other_with_it() -> None:
+    due: list[Callable[[], None]] = []
+    done: list[int] = []
+
+    class Loop:
+        call_soon = due.append
+
+    def work(slices: int, divisor: int) -> Steps[None]:
+        yield from [None] * slices
+        done.append(6 // divisor)
+
+    backlog = Backlog(Loop())  # type: ignore[arg-type]
+    for slices, divisor in ((1, 0), (1, 2), (0, 3)):
+        backlog.begin(work(slices, divisor))
+    assert done == [2]
+    with pytest.raises(ZeroDivisionError):
+        due.pop()()
+    due.pop()()
+    assert (done, due) == ([2, 3], [])
