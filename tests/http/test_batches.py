@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 from collections.abc import Callable
 from functools import partial
 
 import pytest
 
+from kvnode.http.connections.app import ENDINGS_MAX
 from kvnode.http.connections.batches import SMALL_BYTES, STEPS_MAX, Batches
 from kvnode.http.connections.fast import Connection
 from kvnode.http.messages import Response
@@ -206,3 +209,30 @@ async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: st
             await asyncio.sleep(0)
             closed.append(before - gate.connections)
     assert max(closed) <= STEPS_MAX
+
+
+@pytest.mark.parametrize("resets", [False, True], ids=["closed", "reset"])
+@pytest.mark.parametrize("waits", [False, True], ids=["idle", "blocking"])
+async def test_so_are_those_of_the_full_shell(
+    node: Node, monkeypatch: pytest.MonkeyPatch, waits: bool, resets: bool
+) -> None:
+    monkeypatch.setattr("kvnode.http.connections.app.LINGER_S", 0.0)
+    count, gate = 2 * ENDINGS_MAX + 10, node.server.gate
+    clients = [await node.connect() for _ in range(count)]
+    for reader, writer in clients:
+        query = b"?index=1000" if waits else b""
+        writer.write(b"GET /v1/health/service/x%b HTTP/1.1\r\nHost: h\r\n\r\n" % query)
+        if not waits:
+            await read_answer(reader)
+    await _until(lambda: gate.parked == (count if waits else 0))
+    for _, writer in clients:
+        linger = struct.pack("ii", resets, 0)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+        writer.close()
+    closed = []
+    async with asyncio.timeout(10):
+        while before := gate.connections:
+            await asyncio.sleep(0)
+            closed.append(before - gate.connections)
+    assert max(closed) <= ENDINGS_MAX
+    await _until(lambda: not gate.parked and not gate.requests)

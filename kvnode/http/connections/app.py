@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -19,6 +20,7 @@ from kvnode.http import errors
 from kvnode.http.access import secret_of
 from kvnode.http.bodies import Stream, Upload
 from kvnode.http.clients import ClientLimits
+from kvnode.http.connections.batches import Batches
 from kvnode.http.connections.heads import (
     LINES_MAX,
     LONG_HEAD,
@@ -58,6 +60,8 @@ _NO_CERTIFICATE = Response(
 )
 _LONG_BODY_BYTES = 4 * 1024
 """A longer body is read only while this turn of the loop has time for it: see ``turns``."""
+ENDINGS_MAX = 64
+"""Connections that are ended in one turn of the loop: each takes 40 µs, with its tasks."""
 
 GiveBack = Callable[[asyncio.Transport, str, bytes], bool]
 """See ``fast.Hub.take_back``."""
@@ -85,6 +89,8 @@ class App:
         self._streams = Streams(settings, gate)
         self._uploads = Uploads(settings, gate)
         self._share = Share(settings.list_turn_s)
+        self.endings = Batches(self._loop.call_soon, ENDINGS_MAX)
+        """Thousands of clients may hang up at the same moment."""
         self.closing = False
         """Set while the server closes: every answer then ends its connection."""
 
@@ -369,13 +375,21 @@ class FullConnection(web.RequestHandler):
             self._wait_no_longer()
 
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp's lets the transport close
+        """Keep the connection until it is its turn to end."""
+        self._app.endings.add(self._hear_no_more, self.cut)
+        return True
+
+    def _hear_no_more(self) -> None:
         """Answer what was asked completely before the client closed its side, as the lean shell does."""
+        if self.transport is None:
+            return
         self._has_asked = not self._is_idle() and self._is_complete()
-        if self._has_asked:
-            self._close_after_last()
-            if self._waits:
-                self._wait_no_longer()
-        return self._has_asked
+        if not self._has_asked:
+            self.transport.close()
+            return
+        self._close_after_last()
+        if self._waits:
+            self._wait_no_longer()
 
     def _is_complete(self) -> bool:
         """Whether the request in progress was received whole; one that is only about to begin tells later."""
@@ -385,15 +399,26 @@ class FullConnection(web.RequestHandler):
     def _wait_no_longer(self) -> None:
         """Nobody closes its side and then waits for minutes: what is not answered soon has no reader."""
         if self._given_up is None:
-            self._given_up = asyncio.get_running_loop().call_later(LINGER_S, self.force_close)
+            self._linger()
+
+    def _linger(self) -> None:
+        self._given_up = asyncio.get_running_loop().call_later(
+            LINGER_S, self._app.endings.add, self.force_close, self.cut
+        )
 
     def _is_idle(self) -> bool:
         """Whether no request is in progress."""
         return not self._messages and (self._waiter is not None or self._request_count == 0)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Forget the connection."""
+        """Forget the connection. One that its client has reset has not had its turn to end yet."""
         self._head_is_complete()
+        if exc is None:
+            self._forget(None)
+        else:
+            self._app.endings.add(partial(self._forget, exc), self.cut)
+
+    def _forget(self, exc: BaseException | None) -> None:
         if self._given_up is not None:
             self._given_up.cancel()
         self._gate.mark_quick(self)
@@ -415,7 +440,7 @@ class FullConnection(web.RequestHandler):
             transport.write(encode(response, more))
             if transport.can_write_eof():
                 transport.write_eof()
-            self._given_up = asyncio.get_running_loop().call_later(LINGER_S, self.force_close)
+            self._linger()
 
     def cut(self) -> None:
         """End the connection at once."""

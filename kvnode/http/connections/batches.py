@@ -23,9 +23,12 @@ _FEW: Final = 3
 class Batches:
     """Steps of many connections, done one after the other at the next turn of the loop."""
 
-    def __init__(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
-        """Take the loop's ``call_soon``."""
+    def __init__(
+        self, call_soon: Callable[[Callable[[], None]], object], steps_max: int = STEPS_MAX
+    ) -> None:
+        """Take the loop's ``call_soon``, and how many steps a turn has time for."""
         self._call_soon = call_soon
+        self._steps_max = steps_max
         self._steps: deque[tuple[Callable[[], None], Callable[[], None]]] = deque()
         self.is_due = False
         self.is_worthwhile = False
@@ -55,7 +58,7 @@ class Batches:
         count = len(steps)
         self.is_worthwhile = count > _FEW
         try:
-            for _ in range(min(count, STEPS_MAX)):
+            for _ in range(min(count, self._steps_max)):
                 step, abort = steps.popleft()
                 try:
                     step()
