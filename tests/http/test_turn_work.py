@@ -260,3 +260,17 @@ async def test_a_long_outcome_has_the_head_of_a_short_one(tree) -> None:
         assert int(answer.headers["x-kvnode-index"]) == node.replica.store.applied_index
         heads.append(list(answer.headers))
     assert heads[0] == heads[1]
+
+
+async def test_transactions_of_short_operations_are_understood_in_turns(start: Start) -> None:
+    """What they cost depends on their number, and 64 need few bytes."""
+    node = await start(list_turn_s=0.0)
+    body = json.dumps([{"KV": {"Verb": "set", "Key": "k"}}] * 64).encode()
+    request = b"PUT /v1/txn HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
+    for _, writer in [await node.connect() for _ in range(8)]:
+        writer.write(request)
+    commands = node.replica.commands
+    async with asyncio.timeout(10):
+        while (before := len(commands)) < 8:
+            await asyncio.sleep(0)
+            assert len(commands) - before <= 1

@@ -58,8 +58,9 @@ _NO_CERTIFICATE = Response(
     TEXT_TYPE,
     b"a client certificate is required, of the CA in this node's --tls-ca-file; nothing was stored\n",
 )
-_LONG_BODY_BYTES = 4 * 1024
-"""A longer body is read only while this turn of the loop has time for it: see ``turns``."""
+_LONG_BODY_BYTES = 1024
+"""A longer body is read only while this turn of the loop has time for it: see ``turns``. So many bytes
+may be 30 operations of a transaction."""
 ENDINGS_MAX = 64
 """Connections that are ended in one turn of the loop: each takes 40 µs, with its tasks."""
 
