@@ -40,15 +40,27 @@ class Body:
         layout: What stands around its items.
         size: Bytes of the items so far, before they are indented.
         next_after: Of a page of keys, see ``paging``.
+        summary: What the items amount to, where the head of the answer tells that.
     """
 
-    __slots__ = ("_advice", "_bytes_max", "_count", "_new", "_text", "layout", "next_after", "size")
+    __slots__ = (
+        "_advice",
+        "_bytes_max",
+        "_count",
+        "_new",
+        "_text",
+        "layout",
+        "next_after",
+        "size",
+        "summary",
+    )
 
     def __init__(self, bytes_max: int, layout: Layout, advice: str) -> None:
         """Begin one; ``advice`` is for whoever wants more than ``bytes_max``."""
         self.layout = layout
         self.size = 0
         self.next_after: bytes | None = None
+        self.summary = ""
         self._bytes_max = bytes_max
         self._advice = advice
         self._count = 0

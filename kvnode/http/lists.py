@@ -42,6 +42,8 @@ class Listed(NamedTuple):
     """Of the read; 0: nothing was ever written."""
     next_after: bytes | None = None
     """Of a page: the name to go on after; None: this was the last one."""
+    summary: str = ""
+    """See ``Body``."""
 
 
 class Question(Protocol):
@@ -241,4 +243,4 @@ class _Job:
         if self._error is not None:
             return None, self._error
         body, count = self._body.finish()
-        return Listed(body, count, self._index, self._body.next_after), None
+        return Listed(body, count, self._index, self._body.next_after, self._body.summary), None

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from time import perf_counter
 
 import pytest
 
 from kvnode.errors import InvariantBroken, PermissionDenied
 from kvnode.http import HttpSettings
+from kvnode.http.items import ARRAY, Body
 from kvnode.http.key_lists import Wanted
 from kvnode.http.lists import Listed, Lists
 from kvnode.store.kv import KvDeleteTree, KvSet
@@ -54,6 +55,24 @@ async def test_a_short_list_is_answered_at_once() -> None:
     make().build(filled(3), ALL, lambda listed, _: answers.append(listed))
     assert answers[0] is not None
     assert (answers[0].count, answers[0].index) == (3, 3)
+
+
+async def test_the_summary_of_a_list_is_kept_with_it() -> None:
+    begun = []
+
+    class Summed:
+        def moment(self, store: Store) -> Moment:
+            return store.moment
+
+        def begin(self, _view: object, bytes_max: int) -> tuple[Body, Iterator[int]]:
+            begun.append(body := Body(bytes_max, ARRAY, ""))
+            body.summary = "warning"
+            return body, iter([7])
+
+    lists, store, wanted = make(), filled(1), Summed()
+    for _ in range(2):
+        listed = await build(lists, store, wanted)  # type: ignore[arg-type]
+        assert (listed.index, listed.summary, len(begun)) == (7, "warning", 1)
 
 
 async def test_a_long_list_lets_others_run() -> None:

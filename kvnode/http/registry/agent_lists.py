@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from kvnode.http.items import ARRAY, PRETTY_ARRAY, Body
-from kvnode.http.lists import Listed
 from kvnode.http.messages import (
     JSON_TYPE,
     TEXT_TYPE,
@@ -104,11 +103,15 @@ def _node_checks(asked: Asked, registry: Registry) -> list[Check]:
     return [check for check in registry.checks_of(asked.node, "") if check.check_id != MEMBER_CHECK]
 
 
+def _worst(found: set[str]) -> str:
+    return next((status for status in _WORST if status in found), PASSING)
+
+
 def _state(service: Service, checks: list[Check]) -> dict[str, Any]:
     """Describe a service with the worst status of its checks and its node's."""
     found = {_MAINTENANCE if check.type == _MAINTENANCE else check.status for check in checks}
     return {
-        "AggregatedStatus": next((status for status in _WORST if status in found), PASSING),
+        "AggregatedStatus": _worst(found),
         "Service": agent_service_json(service),
         "Checks": [agent_check_json(check) for check in checks],
     }
@@ -131,18 +134,11 @@ def health_of_name(asked: Asked, _registry: Registry) -> Listing:
     """Read the worst status of all services of a name."""
     if not asked.name:
         raise Refusal(500, "Bad request: Missing service Name")
-
-    def answer(listed: Listed) -> Response:
-        reasons = (*_WORST, f"ServiceName {asked.name} Not Found")
-        return _told(asked, reasons[listed.index], listed.body)
-
-    return Listing(_HealthOfName(asked), answer)
+    return Listing(_HealthOfName(asked), lambda listed: _told(asked, listed.summary, listed.body))
 
 
 class _HealthOfName(NamedTuple):
-    """A ``lists.Question``. Its answer has no index: that number is the place of the worst status in
-    ``_WORST``, and behind its end if there is no such service.
-    """
+    """A ``lists.Question``. Its answer has no index; its summary is the worst status."""
 
     asked: Asked
 
@@ -155,17 +151,19 @@ class _HealthOfName(NamedTuple):
         return body, self._steps(view.registry(), body)
 
     def _steps(self, registry: Registry, body: Body) -> Iterator[int]:
-        asked, worst = self.asked, len(_WORST)
+        asked = self.asked
         of_node = _node_checks(asked, registry)
-        yield worst
+        found: set[str] = set()
         for service in registry.each_service_named(asked.node, asked.name):
             if service is not None:
                 own = registry.checks_of(asked.node, service.service_id)
                 state = _state(service, own + of_node)
-                worst = min(worst, _WORST.index(state["AggregatedStatus"]))
+                found.add(state["AggregatedStatus"])
                 if not asked.as_text:
                     body.add(dump_json(state))
-            yield worst
+            yield 0
+        body.summary = _worst(found) if found else f"ServiceName {asked.name} Not Found"
+        yield 0
 
 
 def _told(asked: Asked, reason: str, document: bytes) -> Response:
