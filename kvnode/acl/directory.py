@@ -126,7 +126,12 @@ def find_by_secret(source: Source, secret: str) -> Token | None:
 
 
 def find_logged_in(source: Source, method: str) -> Iterator[tuple[str, str]]:
-    """Yield accessor and secret of the tokens that an auth method gave.
+    """Yield accessor and secret of the tokens that an auth method gave."""
+    return filter(None, each_logged_in(source, method))
+
+
+def each_logged_in(source: Source, method: str) -> Iterator[tuple[str, str] | None]:
+    """Yield the same, and None for each other token.
 
     There may be thousands, so they are not decoded: ``to_document`` has one spelling, and within a text each
     quote is escaped.
@@ -136,6 +141,8 @@ def find_logged_in(source: Source, method: str) -> Iterator[tuple[str, str]]:
         if mark in row.document:
             plain = _PLAIN_SECRET.search(row.document)
             yield row.row_id, plain[1].decode() if plain else from_row(Token, row).secret
+        else:
+            yield None
 
 
 def has_rules(source: Source) -> bool:

@@ -6,13 +6,16 @@ row has changed since (``kvnode.store.acl``); else it is checked again.
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from itertools import chain, islice
+from time import perf_counter
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kvnode.acl.directory import find_all
+from kvnode.acl.directory import each_logged_in, find_all
 from kvnode.acl.documents import (
     KINDS,
     SECRET,
@@ -24,16 +27,20 @@ from kvnode.acl.documents import (
     hashed,
     put,
 )
+from kvnode.acl.seen import judge
 from kvnode.errors import PermissionDenied
 from kvnode.http.acl.bodies import stamp
+from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.items import Document, Items
 from kvnode.http.messages import Refusal, Response, dump_json, json_answer
+from kvnode.http.needs import ACL_WRITE
 from kvnode.http.operations import REGISTRY, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.query import NO_OPTIONS, Options
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
-from kvnode.store.results import Result
+from kvnode.store.results import Refused, Result
+from kvnode.store.steps import Steps, finish, take_share
 from kvnode.store.view import View
 
 V = TypeVar("V")
@@ -41,6 +48,11 @@ D = TypeVar("D", Policy, Role, AuthMethod, BindingRule)
 
 _LOOKED_AT: Final = 100
 """So many tokens are looked at, and at most removed, when a new one is made."""
+_ROWS_A_TURN: Final = 1000
+"""So many are looked at in one turn of the loop by a change that is made in turns."""
+_TRIES_IN_TURNS: Final = 5
+"""After others have come between so often, it is made in one turn: logins that never pause must not keep an
+auth method from being deleted."""
 
 
 class Change(NamedTuple):
@@ -51,9 +63,20 @@ class Change(NamedTuple):
     document: Callable[[int], Any]
     """Gives the answer, JSON or a ``Response``, from the index at which it was done."""
 
+    def command(self, as_of: int) -> AclWrite:
+        """Return what makes it, unless any row has changed after an index."""
+        return AclWrite(as_of, tuple(self.puts), tuple(self.removals))
+
+    def answer(self, result: Result) -> Response:
+        """Say that it was made."""
+        answer = self.document(result.index)
+        return answer if isinstance(answer, Response) else json_answer(answer)
+
 
 Plan = Callable[[Engine], Change]
 """Judges a request by the rows that there are."""
+LongPlan = Callable[[Engine], Change | Steps[Change]]
+"""The same, perhaps with a step for each row. No scan is open between two steps."""
 
 
 class AclRows:
@@ -108,16 +131,62 @@ class AclRows:
         def answer(*_: object) -> Write:
             engine = self._replica.store.engine
             as_of = read_acl_index(engine.get)
-            puts, removals, document = plan(engine)
-
-            def written(result: Result) -> Response:
-                answer = document(result.index)
-                return answer if isinstance(answer, Response) else json_answer(answer)
-
-            return Write(AclWrite(as_of, tuple(puts), tuple(removals)), written, anew=begin)
+            change = plan(engine)
+            return Write(change.command(as_of), change.answer, anew=begin)
 
         begin = Read(NO_OPTIONS, answer)
         return begin
+
+    async def change_in_turns(self, request: Request, plan: LongPlan) -> Response:
+        """Do as ``change`` for a request that needs ``ACL_WRITE``, and let others run meanwhile."""
+        replica, tries = self._replica, 0
+        while True:
+            await catch_up(replica)
+            judge(request.store(), ACL_WRITE(request, replica.store))
+            as_of = read_acl_index(replica.store.engine.get)
+            found = plan(replica.store.engine)
+            tries += 1
+            change: Change | None
+            if isinstance(found, Change):
+                change = found
+            else:
+                change = finish(found) if tries > _TRIES_IN_TURNS else await self._in_turns(found)
+            if change is not None:
+                result = await wait_for(partial(replica.write, change.command(as_of)))
+                if not isinstance(result.value, Refused):
+                    return change.answer(result)
+
+    async def _in_turns(self, steps: Steps[Change]) -> Change | None:
+        """Follow a plan to its end; None: the rows have changed meanwhile, or were replaced."""
+        store = self._replica.store
+        engine, as_of = store.engine, read_acl_index(store.engine.get)
+        while store.engine is engine and read_acl_index(engine.get) == as_of:
+            try:
+                take_share(steps, _ROWS_A_TURN, perf_counter)
+            except StopIteration as end:
+                change: Change = end.value
+                await asyncio.sleep(0)  # to propose thousands of rows takes a turn of its own
+                return change
+            await asyncio.sleep(0)
+        return None
+
+
+def without_method(name: str, engine: Engine) -> Steps[Change]:
+    """Remove an auth method, its binding rules, and the tokens that it gave."""
+    rows = [(KINDS[AuthMethod], name)]
+    for rule in find_all(engine, BindingRule):
+        if rule.method == name:
+            rows.append((KINDS[BindingRule], rule.row_id))
+        yield
+    secrets = []
+    for found in each_logged_in(engine, name):
+        if found is not None:
+            rows.append((KINDS[Token], found[0]))
+            secrets.append(found[1])
+        yield
+    # RocksDB takes all rows in one step, which is shorter if they come in order.
+    rows += [(SECRET, secret) for secret in sorted(secrets)]
+    return Change((), rows, lambda _: True)
 
 
 def replacing(former: D | None, value: D, show: Callable[[D], Any]) -> Change:
