@@ -54,8 +54,26 @@ _PLAIN_SECRET: Final = re.compile(rb'"secret":"(\w+)"')
 _SHORT_MAX: Final = 16 * 1024
 """Characters. Rules are remembered, since each login makes a node read everybody's anew: those of many short
 texts, and of a few long ones."""
-_parse_short = lru_cache(maxsize=256)(parse_rules)
-_parse_long = lru_cache(maxsize=8)(parse_rules)
+
+
+def _parse(text: str) -> tuple[Rule, ...] | str:
+    """Return the rules of a text, or what is wrong with it."""
+    try:
+        return parse_rules(text)
+    except ValueError as error:
+        return str(error)
+
+
+_parse_short = lru_cache(maxsize=256)(_parse)
+_parse_long = lru_cache(maxsize=8)(_parse)
+
+
+def read_rules(text: str) -> tuple[Rule, ...]:
+    """Do as ``parse_rules``, and remember the outcome. Any thread may do it."""
+    found = _parse_short(text) if len(text) <= _SHORT_MAX else _parse_long(text)
+    if isinstance(found, str):
+        raise ValueError(found)  # noqa: TRY004  # the text's mistake
+    return found
 
 
 def rules_of(source: Source, token: Token, datacenter: str) -> Iterator[Rule]:
@@ -71,8 +89,7 @@ def _granted(source: Source, grants: Grants, datacenter: str) -> Iterator[Rule]:
     for policy_id in grants.policies:
         policy = find_policy(source, policy_id)
         if policy is not None and datacenter in (policy.datacenters or (datacenter,)):
-            parse = _parse_short if len(policy.rules) <= _SHORT_MAX else _parse_long
-            yield from parse(policy.rules)
+            yield from read_rules(policy.rules)
     for name, *datacenters in grants.services:
         if datacenter not in (datacenters or (datacenter,)):
             continue

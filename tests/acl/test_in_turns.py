@@ -3,17 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import threading
+import uuid
 from functools import partial
 from typing import Any
 
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.directory import find_all
-from kvnode.acl.documents import SECRET, AuthMethod, BindingRule, Token, hashed, put, token_rows
+from kvnode.acl.directory import find_all, rules_of
+from kvnode.acl.documents import (
+    SECRET,
+    AuthMethod,
+    BindingRule,
+    Grants,
+    Token,
+    hashed,
+    put,
+    token_rows,
+)
 from kvnode.acl.seen import SeenStore
+from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
-from kvnode.http.acl import rows
+from kvnode.http.acl import bodies, rows
+from kvnode.http.messages import Refusal
 from kvnode.http.operations import Request
 from kvnode.store.acl import AclPut, AclWrite, read_acl_rows
 from tests.http.fake_replica import FakeReplica
@@ -98,3 +112,45 @@ async def test_whoever_loses_the_right_meanwhile_changes_nothing(
     with pytest.raises(PermissionDenied):
         await deleting
     assert not replica.commands
+
+
+def note_readers(monkeypatch: pytest.MonkeyPatch) -> list[threading.Thread]:
+    """Return a list that gets the thread of each reading of rules."""
+    readers = []
+
+    def noting(text: str) -> Any:
+        readers.append(threading.current_thread())
+        return parse_hcl(text)
+
+    monkeypatch.setattr("kvnode.acl.rules.parse_hcl", noting)
+    return readers
+
+
+def long_rules(last: str) -> str:
+    """Return rules that were never read, with the level ``last`` at their end."""
+    name, levels = uuid.uuid4(), [*["read"] * 999, last]
+    return "".join([f'key "{name}/{at}" {{ policy = "{one}" }}\n' for at, one in enumerate(levels)])
+
+
+@pytest.mark.parametrize("last", ["read", "misspelt"])
+async def test_rules_that_are_written_are_read_once_and_not_by_the_loop(
+    monkeypatch: pytest.MonkeyPatch, last: str
+) -> None:
+    replica: Any = FakeReplica()
+    readers = note_readers(monkeypatch)
+    body = json.dumps({"Name": "p", "Rules": long_rules(last)}).encode()
+    members = bodies.read_members(body, "Policy")
+    writing = rows.AclRows(replica).change_after(
+        partial(bodies.read_ahead, members),
+        Request("PUT", b"", b"", {}, body, store=lambda: replica.store),
+        lambda engine: rows.replacing(None, bodies.read_policy(members, engine, "id"), str),
+    )
+    if last == "read":
+        await writing
+        token = Token("t", "s", grants=Grants(("id",)))
+        assert len(list(rules_of(replica.store.engine, token, "dc1"))) == 1000
+    else:
+        with pytest.raises(Refusal, match="misspelt"):
+            await writing
+    assert len(readers) == 1
+    assert threading.current_thread() not in readers

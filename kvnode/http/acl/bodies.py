@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 import uuid
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, TypeVar
 
-from kvnode.acl.directory import find, find_named, find_policy
+from kvnode.acl.directory import find, find_named, find_policy, read_rules
 from kvnode.acl.documents import Grants, Policy, Role, Token
-from kvnode.acl.rules import parse_rules
 from kvnode.acl.templates import TEMPLATES
 from kvnode.go_json import Members, load
 from kvnode.go_text import format_duration, parse_duration_ns, quote
@@ -76,6 +76,14 @@ def failed(what: str, error: ValueError) -> Refusal:
     return Refusal(400, f"Bad request: {what} decoding failed: {error}")
 
 
+def read_ahead(members: Members) -> None:
+    """Read the rules in the body of a policy, in any thread: ``read_policy`` then knows them, or what is
+    wrong with them.
+    """
+    with suppress(ValueError):
+        read_rules(members.text("Rules"))
+
+
 def read_policy(members: Members, engine: Engine, row_id: str) -> Policy:
     """Build a policy from a body.
 
@@ -89,7 +97,7 @@ def read_policy(members: Members, engine: Engine, row_id: str) -> Policy:
     except ValueError as error:
         raise failed("Policy", error) from error
     try:
-        parse_rules(rules)
+        read_rules(rules)
     except ValueError as error:
         raise Refusal(500, str(error)) from error
     return Policy(row_id, name, description, rules, datacenters)

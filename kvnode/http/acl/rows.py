@@ -40,7 +40,7 @@ from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
-from kvnode.store.steps import Steps, finish, take_share
+from kvnode.store.steps import Job, Steps, finish, take_share
 from kvnode.store.view import View
 
 V = TypeVar("V")
@@ -85,6 +85,8 @@ class AclRows:
     def __init__(self, replica: ReplicaFacade) -> None:
         """Read nothing yet."""
         self._replica = replica
+        self._in_thread = asyncio.Lock()
+        """One job at a time: each thread takes the interpreter from the loop."""
 
     def read(
         self,
@@ -155,6 +157,12 @@ class AclRows:
                 result = await wait_for(partial(replica.write, change.command(as_of)))
                 if not isinstance(result.value, Refused):
                     return change.answer(result)
+
+    async def change_after(self, job: Job, request: Request, plan: LongPlan) -> Response:
+        """Do the same once a thread has done a job, which makes the plan short."""
+        async with self._in_thread:
+            await asyncio.to_thread(job)
+        return await self.change_in_turns(request, plan)
 
     async def _in_turns(self, steps: Steps[Change]) -> Change | None:
         """Follow a plan to its end; None: the rows have changed meanwhile, or were replaced."""
