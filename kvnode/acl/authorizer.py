@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
 from typing import Final
 
 from kvnode.acl.rules import Access, Rule
@@ -13,6 +14,8 @@ _NEVER_BY_DEFAULT: Final = frozenset({"acl"})
 """What ``default_policy = "allow"`` does not allow: it would give everybody the management of tokens."""
 _FEW_KEYS: Final = 1000
 """So many are sooner judged one by one than the ranges of a large policy are found."""
+_FEW_RULES: Final = 500
+"""So many are merged anew for each token, in less than a millisecond."""
 
 
 class _Names:
@@ -52,6 +55,26 @@ Range = tuple[bytes, bytes | None]
 """The first name, and the first one behind; None: there is no end."""
 
 
+class _Merged:
+    """Rules by their resources. Tokens with the same rules may share it."""
+
+    __slots__ = ("names", "readable")
+
+    def __init__(self, rules: Iterable[Rule]) -> None:
+        self.names: dict[str, _Names] = {}
+        self.readable: dict[bool, tuple[Range, ...]] = {}
+        """See ``Authorizer.readable_keys``; by whether the default is to allow."""
+        for resource, name, is_prefix, access in rules:
+            names = self.names.get(resource)
+            if names is None:
+                names = self.names[resource] = _Names()
+            names.add(name.encode("utf-8", "surrogateescape"), access, is_prefix=is_prefix)
+
+
+_merge_many: Final = lru_cache(maxsize=8)(_Merged)
+"""Remembered, since each login makes a node meet all tokens anew."""
+
+
 class Authorizer:
     """All rules of a token together, and what holds where there is none."""
 
@@ -64,12 +87,9 @@ class Authorizer:
         """
         self._default_allow = default_allow
         self._note = note
-        self._names: dict[str, _Names] = {}
-        self._readable: tuple[Range, ...] | None = None
-        for rule in rules:
-            names = self._names.setdefault(rule.resource, _Names())
-            name = rule.name.encode("utf-8", "surrogateescape")
-            names.add(name, rule.access, is_prefix=rule.is_prefix)
+        given = tuple(rules)
+        merged = _Merged(given) if len(given) <= _FEW_RULES else _merge_many(given)
+        self._names, self._readable = merged.names, merged.readable
 
     def allows(self, resource: str, access: Access, name: bytes = b"") -> bool:
         """Whether ``access`` to one name, or to a resource without names, is allowed."""
@@ -98,9 +118,9 @@ class Authorizer:
 
     def readable_keys(self) -> tuple[Range, ...]:
         """Return the ranges of all keys that may be read, in order."""
-        if self._readable is None:
-            self._readable = self._find_readable()
-        return self._readable
+        if self._default_allow not in self._readable:
+            self._readable[self._default_allow] = self._find_readable()
+        return self._readable[self._default_allow]
 
     def are_readable(self, keys: Sequence[bytes]) -> bytes:
         """Return 1 for each key that may be read, and 0 for each other."""

@@ -99,3 +99,17 @@ def test_a_long_policy_is_not_read_anew_for_each_token(monkeypatch: pytest.Monke
         token = Token(name, name, grants=Grants(("p",)))
         assert len(list(directory.rules_of(store.engine, token, "dc1"))) == 1000
     assert parse.call_count == 1
+
+
+def test_many_rules_are_not_merged_anew_for_each_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    rules = [Rule("key", f"merged/{number}/", True, Access.READ) for number in range(1000)]
+    ranges = authorizer.Authorizer(rules, default_allow=False).readable_keys()
+    assert len(ranges) == len(rules)
+    with monkeypatch.context() as patch:
+        patch.delattr(authorizer._Names, "add")
+        patch.delattr(authorizer._Names, "find")
+        assert authorizer.Authorizer(iter(rules), default_allow=False).readable_keys() == ranges
+    assert authorizer.Authorizer(rules, default_allow=True).readable_keys() == ((b"", None),)
+    rules[7] = rules[7]._replace(access=Access.DENY)
+    changed = authorizer.Authorizer(rules, default_allow=False)
+    assert not changed.allows("key", Access.READ, b"merged/7/")
