@@ -124,19 +124,26 @@ def _trimmed(
     additional: dict[bytes, Record] = {}
     end = _HEADER_BYTES + len(question.raw)
     room -= end
-    for item in chosen:
-        end += item.answer.length + _POINTER_BYTES
-        room -= item.answer.length + (len(question.name) if is_plain else _POINTER_BYTES)
-        target = item.answer.target
-        added = [record for record in item.additional[:1] if record.owner == target]
-        if target in additional:
-            added = []
-        owner = len(target) if is_plain else _owner_length(target, end)
-        room -= sum([owner + record.length for record in added])
+    named = len(question.name) if is_plain else _POINTER_BYTES
+    for (
+        record,
+        more,
+        _,
+        _,
+    ) in chosen:  # up to 4,096 times: most have nothing added, and take the short way
+        length = record.length
+        end += length + _POINTER_BYTES
+        room -= length + named
+        added = None
+        if more and more[0].owner == record.target and record.target not in additional:
+            added = more[0]
+            room -= added.length
+            room -= len(added.owner) if is_plain else _owner_length(added.owner, end)
         if room < 0 and answer:
             break
-        answer.append(item.answer)
-        additional.update(zip([target], added, strict=False))
+        answer.append(record)
+        if added is not None:
+            additional[added.owner] = added
     return Reply(
         answer=answer,
         additional=[*additional.values()],

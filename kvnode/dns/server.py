@@ -23,6 +23,7 @@ from kvnode.errors import KvnodeError
 from kvnode.prepared_queries import resolve
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.store.store import Store
+from kvnode.turns import Share
 
 _LOG = structlog.get_logger("kvnode.dns")
 _QUESTIONS_MAX: Final = 4_000
@@ -36,6 +37,8 @@ _UDP_MORE: Final = 64
 """The answer to EDNS is not counted, as in Consul."""
 _NOTIFY: Final = 0x2000
 _ARPA: Final = "arpa."
+_TCP_TURN_S: Final = 0.002
+"""For so long answers over TCP are begun in a turn of the loop: one with 4,000 addresses takes 6 ms."""
 
 
 class DnsServer:
@@ -67,6 +70,7 @@ class DnsServer:
         self._clients: set[asyncio.Task[None]] = set()
         self._transports: list[asyncio.DatagramTransport] = []
         self._servers: list[asyncio.Server] = []
+        self._tcp_share = Share(_TCP_TURN_S)
         self.port = 0
 
     # -- listening ------------------------------------------------------------------------------------
@@ -153,6 +157,7 @@ class DnsServer:
             async with asyncio.timeout(self._settings.tcp_idle_s):
                 length = int.from_bytes(await reader.readexactly(2), "big")
                 message = await reader.readexactly(length)
+            await self._tcp_share.wait()
             answer = self.answer(message, is_tcp=True)
             if answer is None:
                 return
@@ -218,6 +223,8 @@ class DnsServer:
     ) -> bytes:
         """Answer when more of the registry was read."""
         await asyncio.wait([end])
+        if is_tcp:
+            await self._tcp_share.wait()
         answer = self._answer(message, question, is_tcp=is_tcp)
         return answer if isinstance(answer, bytes) else await answer
 
@@ -254,6 +261,8 @@ class DnsServer:
         except KvnodeError:
             reply = Reply(wire.SERVER_FAILURE)
             return self._write(message, question, reply, wire.AUTHORITATIVE)
+        if is_tcp:
+            await self._tcp_share.wait()
         answer = self._answer(message, question, is_tcp=is_tcp)
         return answer if isinstance(answer, bytes) else await answer
 
@@ -287,6 +296,8 @@ class DnsServer:
         known = await self._recursor.addresses(names[:NAMES_OUTSIDE_MAX])
         reply = None
         while reply is None:
+            if is_tcp:
+                await self._tcp_share.wait()
             try:
                 reply = self._look(question, known, is_tcp=is_tcp)
             except Unfinished as unfinished:
