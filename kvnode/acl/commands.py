@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.authorizer import Authorizer
@@ -17,7 +18,7 @@ from kvnode.store.locks import KvLock, KvPut, KvUnlock, SessionCreate, SessionDe
 from kvnode.store.registry import Deregister, Register, UpdateCheck
 from kvnode.store.registry_operations import deregistering, find_record, registering
 from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import Check, Node, Record, Service, service_key
+from kvnode.store.registry_records import Check, Node, Record, Service, fold, service_key
 from kvnode.store.store import Store
 from kvnode.store.txn import WRITING_VERBS, Txn, TxnOp, Verb
 
@@ -54,6 +55,9 @@ class Need(NamedTuple):
 
 
 Needs = Callable[[Any, Store], Iterator[Need]]
+_Owners = Callable[[], list[Node]]
+"""Returns the nodes with the ids that a command names. It looks at all nodes, so it is asked only if need be.
+"""
 
 
 def _key(command: Any, _: Store) -> Iterator[Need]:
@@ -77,10 +81,10 @@ def _session(command: SessionDestroy, store: Store) -> Iterator[Need]:
         yield Need("session", Access.WRITE, session.node.encode())
 
 
-def _register(command: Register, store: Store) -> Iterator[Need]:
+def _register(command: Register, store: Store, owners: _Owners | None = None) -> Iterator[Need]:
     """Write what is registered, and what it replaces."""
     registry = Registry(store.engine)
-    yield from _set_node(command, registry)
+    yield from _set_node(command, registry, owners)
     service = command.service
     if service is not None:
         yield Need("service", Access.WRITE, service.name.encode())
@@ -101,7 +105,7 @@ def _set_check(check: Check, registry: Registry, *, is_judged: bool) -> Iterator
         yield _of_check(registry, check)
 
 
-def _set_node(command: Register, registry: Registry) -> Iterator[Need]:
+def _set_node(command: Register, registry: Registry, owners: _Owners | None) -> Iterator[Need]:
     """Write the node, unless it is there and stays as it is."""
     record, known = command.record, registry.node(command.node)
     if record is None:
@@ -113,7 +117,7 @@ def _set_node(command: Register, registry: Registry) -> Iterator[Need]:
         yield _of_node(known.name)  # its name may be spelt otherwise
     yield _of_node(command.node)
     if record.node_id and (known is None or known.node_id != record.node_id):
-        for other in registry.nodes():
+        for other in owners() if owners else registry.nodes_with([record.node_id]):
             if other.node_id == record.node_id:  # this gets a new name, and what is on it goes
                 yield _of_node(other.name)
 
@@ -192,14 +196,16 @@ def judge_operations(authorizer: Authorizer, command: Txn, store: Store) -> None
         OperationsDenied: Some operations are not allowed.
     """
     set_before: set[bytes] = set()
-    ids: dict[bytes, Node] = {}
+    nodes = [op.record.node for op in command.ops if op.record is not None]
+    ids = [node.node_id for node in nodes if node is not None and node.node_id]
+    owners = cache(partial(Registry(store.engine).nodes_with, ids)) if ids else list
     refused = tuple(
         [
             position
             for position, op in enumerate(command.ops)
             if op.verb not in (Verb.UNKNOWN, Verb.GET_TREE)
             and not all(
-                need.is_met(authorizer) for need in _of_operation(op, store, set_before, ids)
+                need.is_met(authorizer) for need in _of_operation(op, store, set_before, owners)
             )
         ]
     )
@@ -208,16 +214,19 @@ def judge_operations(authorizer: Authorizer, command: Txn, store: Store) -> None
 
 
 def _of_operation(
-    op: TxnOp, store: Store, set_before: set[bytes], ids: dict[bytes, Node]
+    op: TxnOp, store: Store, set_before: set[bytes], owners: _Owners
 ) -> Iterator[Need]:
-    """``set_before``: raw keys of services that earlier operations write; it is added to. ``ids``: see
-    ``find_record``.
-    """
+    """``set_before``: raw keys of services that earlier operations write; it is added to."""
     if op.record is None:
         yield _of_key(op)
     elif op.verb == Verb.GET:
         # What is not there goes by the names in the question. If it comes meanwhile, it is judged once more.
-        found = find_record(Registry(store.engine), op.record, ids)
+        node = op.record.node
+        found: Record | None
+        if node is not None and node.node_id:
+            found = next((one for one in owners() if fold(one.node_id) == fold(node.node_id)), None)
+        else:
+            found = find_record(Registry(store.engine), op.record)
         yield to_read(found or op.record.one)
     elif op.verb not in (Verb.SET, Verb.CAS):
         yield from _deregister(deregistering(op.record), store)
@@ -227,7 +236,7 @@ def _of_operation(
             is_judged = service_key(check.node, check.service_id) in set_before
             yield from _set_check(check, Registry(store.engine), is_judged=is_judged)
             return
-        yield from _register(registering(op.record), store)
+        yield from _register(registering(op.record), store, owners)
         if service is not None:
             set_before.add(service_key(service.node, service.service_id))
 

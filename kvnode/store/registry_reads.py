@@ -6,7 +6,7 @@ has no instance, the index at which any service last lost its last one, or that 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from itertools import islice
 from typing import NamedTuple, TypeVar
@@ -36,6 +36,7 @@ from kvnode.store.registry_records import (
     decode_node,
     decode_service,
     fold,
+    folded_id,
     node_key,
     service_key,
 )
@@ -95,6 +96,13 @@ class Registry:
     def each_node(self) -> Iterator[Node | None]:
         """Yield them."""
         return self._decoded(NODES, b"", decode_node)
+
+    def nodes_with(self, ids: Iterable[str]) -> list[Node]:
+        """Return the nodes that have one of these ids, in any case, by name. Only they are decoded."""
+        wanted = set(map(fold, ids))
+        with closing(self._source.scan(*key_range(NODES, b""))) as rows:
+            found = [row for row in rows if folded_id(row[1]) in wanted]
+        return [decode_node(*row) for row in sorted(found)]
 
     def nodes_after(self, after: Node | None, limit: int) -> list[Node]:
         """Return a page of them; ``after`` is the last one of the page before."""

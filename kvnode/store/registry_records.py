@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
@@ -44,6 +45,9 @@ VERSION: Final = 1
 
 DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Records that are remembered in decoded form, which takes some five times as much memory."""
+
+_ID_HEAD: Final = Struct(f"<{MARK_BYTES + 7}xI")
+"""A node's record up to its id: mark, version, tag and size of the tuple, the tag of the text; its size."""
 
 Pairs = tuple[tuple[str, str], ...]
 
@@ -208,6 +212,12 @@ def encode_record(raw: bytes, record: Record) -> bytes:
         TypeError, ValueError: A field is of a type that cannot be stored.
     """
     return marked(raw, bytes((VERSION,)) + pack(as_written(record)))
+
+
+def folded_id(record: bytes) -> bytes:
+    """Return the id in the record of a node as ``fold`` does, without decoding the rest."""
+    begin = _ID_HEAD.size
+    return record[begin : begin + _ID_HEAD.unpack_from(record)[0]].lower()
 
 
 def _decode(kind: Any, record: bytes) -> Any:

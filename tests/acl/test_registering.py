@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import json
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.commands import NEEDS, OperationsDenied, judge_operations
 from kvnode.acl.rules import Access, Rule
 from kvnode.http.access import visible
 from kvnode.replica.facade import Consistency
+from kvnode.store import registry_reads
 from kvnode.store.registry import Register
 from kvnode.store.registry_records import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
+from kvnode.store.store import Store
+from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.acl.conftest import Ruled
+from tests.store.memory import MemoryEngine
 
 PATH = "/v1/catalog/register"
 RULES = """
@@ -154,3 +160,28 @@ async def test_a_node_that_is_behind_goes_by_the_newest_names(
     found = replica.store.registry().service("there", "y")
     assert found is not None
     assert found.name == "yours"
+
+
+def test_ids_are_found_by_one_look_at_all_nodes_without_decoding_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    nodes = [Node(f"Id-{at}" if at else "", f"n{at}", "10.0.0.1") for at in range(100)]
+    store = Store(MemoryEngine())
+    store.apply_batch([(at, Register(node.name, node)) for at, node in enumerate(nodes, 1)])
+    decode = Mock(wraps=registry_reads.decode_node)
+    monkeypatch.setattr(registry_reads, "decode_node", decode)
+    needs = NEEDS[Register](Register("new", Node("Id-7", "new", "")), store)
+    assert [need.name for need in needs] == [b"new", b"n7"]
+    assert decode.call_count == 1
+
+    scans, scan = [], MemoryEngine.scan
+    monkeypatch.setattr(MemoryEngine, "scan", lambda *args: scans.append(args) or scan(*args))
+    # A node is read by its id in any case, and renamed only by just that id.
+    asked = [(Verb.SET, "Id-7"), (Verb.SET, "id-7"), (Verb.SET, "Id-77"), (Verb.SET, "")]
+    asked += [(Verb.GET, "ID-7"), (Verb.GET, "Id-8"), (Verb.GET, "none")]
+    ops = [TxnOp(verb, b"", record=AnyRecord(Node(id_, "new", ""))) for verb, id_ in asked]
+    authorizer = Authorizer([Rule("node", "n7", False, Access.DENY)], default_allow=True)
+    with pytest.raises(OperationsDenied) as denied:
+        judge_operations(authorizer, Txn(tuple(ops), 1000), store)
+    assert denied.value.positions == (0, 4)
+    assert len(scans) == 1
