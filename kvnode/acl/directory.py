@@ -142,13 +142,8 @@ def find_by_secret(source: Source, secret: str) -> Token | None:
     return token if token is not None and token.secret == secret else None
 
 
-def find_logged_in(source: Source, method: str) -> Iterator[tuple[str, str]]:
-    """Yield accessor and secret of the tokens that an auth method gave."""
-    return filter(None, each_logged_in(source, method))
-
-
 def each_logged_in(source: Source, method: str) -> Iterator[tuple[str, str] | None]:
-    """Yield the same, and None for each other token.
+    """Yield accessor and secret of the tokens that an auth method gave, and None for each other token.
 
     There may be thousands, so they are not decoded: ``to_document`` has one spelling, and within a text each
     quote is escaped.

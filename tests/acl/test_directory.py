@@ -11,8 +11,9 @@ from kvnode.acl import authorizer, directory
 from kvnode.acl.documents import Grants, Policy, Role, Token, put
 from kvnode.acl.rules import Access, Rule
 from kvnode.config.hcl import parse_hcl
-from kvnode.http.routes import login
+from kvnode.http.acl.rows import without_method
 from kvnode.store.acl import AclWrite
+from kvnode.store.steps import finish
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 
@@ -81,10 +82,8 @@ def test_an_auth_method_is_deleted_without_decoding_tokens(
     store.apply_batch([(1, AclWrite(0, tuple(map(put, tokens))))])
     decode = Mock(wraps=directory.from_row)
     monkeypatch.setattr(directory, "from_row", decode)
-    monkeypatch.setattr(login.bodies, "wanted_name", lambda *_: "gone")
-    routes = Mock(_rows=Mock(change=lambda plan: plan(store.engine)))
-    change: Any = login.LoginRoutes.delete_method(routes, Mock())
-    own = [("token", "own"), ("secret", "s"), ("token", "quoting-own"), ("secret", "w")]
+    change = finish(without_method("gone", store.engine))
+    own = [("token", "own"), ("token", "quoting-own"), ("secret", "s"), ("secret", "w")]
     assert change.removals == [("auth-method", "gone"), *own]
     assert decode.call_count == 0
 

@@ -30,6 +30,7 @@ from kvnode.http.acl import bodies, rows
 from kvnode.http.messages import Refusal
 from kvnode.http.operations import Request
 from kvnode.store.acl import AclPut, AclWrite, read_acl_rows
+from tests.acl.conftest import Ruled
 from tests.http.fake_replica import FakeReplica
 from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure
 from tests.store import memory
@@ -81,6 +82,14 @@ async def test_the_tokens_of_a_method_are_found_in_turns_and_go_in_one_entry(
     assert counted.most <= ROWS_MAX < counted.all
     assert len(replica.commands) == 1
     assert_one_is_left(replica)
+
+
+async def test_so_it_is_for_a_client(ruled: Ruled, monkeypatch: pytest.MonkeyPatch) -> None:
+    counted = fill(ruled.node.replica, monkeypatch)
+    answer = await measure(counted, partial(ruled.ask, "DELETE", "/v1/acl/auth-method/gone"))
+    assert (answer.status, answer.json) == (200, True)
+    assert counted.most <= ROWS_MAX < counted.all
+    assert_one_is_left(ruled.node.replica)
 
 
 async def test_logins_that_come_between_neither_stay_nor_prevent_it(

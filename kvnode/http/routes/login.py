@@ -9,14 +9,14 @@ from __future__ import annotations
 import json
 import re
 import uuid
+from collections.abc import Coroutine
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.directory import find, find_all, find_logged_in, find_named
+from kvnode.acl.directory import find, find_all, find_named
 from kvnode.acl.documents import (
     KINDS,
-    SECRET,
     AuthMethod,
     BindingRule,
     Grants,
@@ -37,7 +37,16 @@ from kvnode.http.acl.identities import (
     variables_of,
 )
 from kvnode.http.acl.key_sets import KeySets
-from kvnode.http.acl.rows import AclRows, Change, at, ended, new_token, replacing, rows_of
+from kvnode.http.acl.rows import (
+    AclRows,
+    Change,
+    at,
+    ended,
+    new_token,
+    replacing,
+    rows_of,
+    without_method,
+)
 from kvnode.http.acl.shown import binding_rule_json, method_json, token_json
 from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.context import HttpSettings
@@ -241,22 +250,10 @@ class LoginRoutes:
 
         return self._rows.change(plan)
 
-    def delete_method(self, request: Request) -> Read:
+    def delete_method(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Delete an auth method, its binding rules, and the tokens that it gave."""
         name = bodies.wanted_name(request, "auth method name")
-
-        def plan(engine: Engine) -> Change:
-            rows = [(KINDS[AuthMethod], name)]
-            rows += [
-                (KINDS[BindingRule], rule.row_id)
-                for rule in find_all(engine, BindingRule)
-                if rule.method == name
-            ]
-            for accessor, secret in find_logged_in(engine, name):
-                rows += (KINDS[Token], accessor), (SECRET, secret)
-            return Change((), rows, lambda _: True)
-
-        return self._rows.change(plan)
+        return self._rows.change_in_turns(request, partial(without_method, name))
 
     # -- binding rules --------------------------------------------------------------------------------
 
