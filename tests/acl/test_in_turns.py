@@ -163,3 +163,10 @@ async def test_rules_that_are_written_are_read_once_and_not_by_the_loop(
             await writing
     assert len(readers) == 1
     assert threading.current_thread() not in readers
+
+
+async def test_so_are_those_of_a_client(ruled: Ruled, monkeypatch: pytest.MonkeyPatch) -> None:
+    readers = note_readers(monkeypatch)
+    await ruled.make("policy", Name="p", Rules=long_rules("read"))
+    assert len(readers) == 1
+    assert threading.current_thread() not in readers

@@ -9,7 +9,7 @@ Unlike in Consul a secret is shown once, when it is made: only its hash is kept.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
@@ -39,7 +39,7 @@ from kvnode.http.acl import bodies
 from kvnode.http.acl.rows import AclRows, Change, at, ended, new_token, replacing, rows_of
 from kvnode.http.acl.shown import policy_json, role_json, token_json
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Refusal
+from kvnode.http.messages import Refusal, Response
 from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
 from kvnode.http.openapi import summary_of
 from kvnode.http.operations import Read, Request
@@ -308,7 +308,7 @@ class AclRoutes:
             request, find_it, lambda _, policy: policy_json(policy), Refusal(404, _NO_POLICY)
         )
 
-    def write_policy(self, request: Request) -> Read:
+    def write_policy(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Make a policy, or change one."""
         members = bodies.read_members(request.body, "Policy")
         row_id, is_new = bodies.row_id(members, request, "Policy", "policy")
@@ -322,7 +322,7 @@ class AclRoutes:
                 raise Refusal(500, f"cannot find policy {row_id}")
             return replacing(former, bodies.read_policy(members, engine, row_id), policy_json)
 
-        return self._rows.change(plan)
+        return self._rows.change_after(partial(bodies.read_ahead, members), request, plan)
 
     def delete_policy(self, request: Request) -> Read:
         """Delete a policy; tokens and roles that have it lose its rules."""
