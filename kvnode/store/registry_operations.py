@@ -4,7 +4,10 @@ RC-28.
 
 from __future__ import annotations
 
+from contextlib import closing
+
 from kvnode.store.batch import Batch
+from kvnode.store.records import NODES, find, key_range
 from kvnode.store.registry import (
     Deregister,
     Register,
@@ -13,29 +16,44 @@ from kvnode.store.registry import (
     register_in,
 )
 from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import AnyRecord, Check, Node, Record, Service, fold
+from kvnode.store.registry_records import (
+    AnyRecord,
+    Check,
+    Node,
+    Record,
+    Service,
+    decode_node,
+    fold,
+    folded_id,
+)
 from kvnode.store.steps import Steps
 
 
-def find_record(
-    registry: Registry, wanted: AnyRecord, ids: dict[bytes, Node] | None = None
-) -> Record | None:
-    """Return what is registered under the names in ``wanted``.
-
-    ``ids``: a node that has an id there is found by that, whatever its name. All nodes are read into it at
-    the first time, so that many look-ups cost no more than one: whoever changes a node has to clear it.
-    """
+def find_record(registry: Registry, wanted: AnyRecord) -> Record | None:
+    """Return what is registered under the names in ``wanted``."""
     match wanted.one:
         case Node() as node:
-            if ids is None or not node.node_id:
-                return registry.node(node.name)
-            if not ids:
-                ids.update([(fold(other.node_id), other) for other in reversed(registry.nodes())])
-            return ids.get(fold(node.node_id))
+            return registry.node(node.name)
         case Service() as service:
             return registry.service(service.node, service.service_id)
         case Check() as check:
             return registry.check(check.node, check.check_id)
+
+
+def find_by_id(batch: Batch, node_id: str, ids: dict[bytes, bytes]) -> Steps[Node | None]:
+    """Return the first node by name that has an id, in any case.
+
+    ``ids``: the raw keys of all nodes are read into it at the first time, so that many look-ups cost no more
+    than one: whoever changes a node has to clear it.
+    """
+    if not ids:
+        with closing(batch.scan(*key_range(NODES, b""))) as rows:
+            for raw, record in rows:
+                folded = folded_id(record)
+                ids[folded] = min(raw, ids.get(folded, raw))  # a batch begins with what it wrote
+                yield
+    found = ids.get(fold(node_id))
+    return None if found is None else find(batch.get, found, decode_node)
 
 
 def registering(wanted: AnyRecord) -> Register:

@@ -19,9 +19,9 @@ from kvnode.store.locks import KvLock, KvUnlock, lock_key, unlock_key
 from kvnode.store.packing import pack
 from kvnode.store.putting import put
 from kvnode.store.records import KV, KVPair, decode_key, key_range
-from kvnode.store.registry_operations import delete_record, find_record, set_record
+from kvnode.store.registry_operations import delete_record, find_by_id, find_record, set_record
 from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import AnyRecord, Node, Record
+from kvnode.store.registry_records import AnyRecord, Record
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome, TxnRecord
 from kvnode.store.steps import Steps
 from kvnode.store.txn import ADDING_VERBS, PAIR_OVERHEAD, Txn, TxnOp, Verb
@@ -82,8 +82,8 @@ class _Run:
         self.pairs: list[KVPair] = []
         self.records: list[TxnRecord] = []
         self.errors: list[TxnError] = []
-        self.ids: dict[bytes, Node] = {}
-        """See ``find_record``."""
+        self.ids: dict[bytes, bytes] = {}
+        """See ``find_by_id``."""
         self._room = command.read_bytes_max
 
     def written(self, key: bytes) -> None:
@@ -115,7 +115,11 @@ def _on_registry(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failure | No
     batch, verb = run.batch, op.verb
     if verb != Verb.GET:
         run.ids.clear()
-    known = find_record(Registry(batch), wanted, run.ids if verb == Verb.GET else None)
+    known: Record | None
+    if verb == Verb.GET and wanted.node is not None and wanted.node.node_id:
+        known = yield from find_by_id(batch, wanted.node.node_id, run.ids)
+    else:
+        known = find_record(Registry(batch), wanted)
     is_stale = (known.modify_index if known is not None else 0) != op.index
     match verb:
         case Verb.GET:

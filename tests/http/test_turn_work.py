@@ -274,3 +274,16 @@ async def test_transactions_of_short_operations_are_understood_in_turns(start: S
         while (before := len(commands)) < 8:
             await asyncio.sleep(0)
             assert len(commands) - before <= 1
+
+
+async def test_a_node_is_found_by_its_id_in_turns(tree) -> None:
+    node, counted = tree
+    store = node.replica.store
+    nodes = [Node(uuid(number), f"n{number}", "10.0.0.1") for number in range(ROWS)]
+    store.apply_batch(
+        list(enumerate([Register(one.name, one) for one in nodes], store.applied_index + 1))
+    )
+    body = json.dumps([{"Node": {"Verb": "get", "Node": {"Node": "x", "ID": uuid(77)}}}]).encode()
+    answer = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
+    assert answer.json["Results"][0]["Node"]["Node"] == "n77"
+    assert counted.most <= ROWS_MAX < counted.all

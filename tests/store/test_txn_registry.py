@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from kvnode.levels import level_of
 from kvnode.replica.codec import decode, decode_result, encode, encode_result
+from kvnode.store import registry_operations
 from kvnode.store.commands import check_command
 from kvnode.store.idempotency import IDEMPOTENCY_KEYS, Kept, decode_kept, encode_kept
 from kvnode.store.registry import Register
-from kvnode.store.registry_reads import Registry
 from kvnode.store.registry_records import PASSING, AnyRecord, Check, Node, Record, Service
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
@@ -90,21 +92,15 @@ def test_they_see_each_other_and_keys(filled: Store) -> None:
 
 def test_many_ids_are_looked_up_in_one_go(filled: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each on its own would read all nodes: enough of them would hold up everybody for seconds."""
-    reads: list[Registry] = []
-    nodes = Registry.nodes
-
-    def counted(registry: Registry) -> list[Node]:
-        reads.append(registry)
-        return nodes(registry)
-
+    reads = Mock(wraps=registry_operations.key_range)
     run(filled, op(Verb.SET, OTHER))
-    monkeypatch.setattr(Registry, "nodes", counted)
+    monkeypatch.setattr(registry_operations, "key_range", reads)
     moved = OTHER._replace(address="10.0.0.9")
     asked = [op(Verb.GET, OTHER)] * 5
     found = run(filled, *asked, op(Verb.SET, moved), *asked).records
     addresses = [one.record.node.address for one in found if one.record.node is not None]
     assert addresses == ["10.0.0.2"] * 5 + ["10.0.0.9"] * 6
-    assert len(reads) == 2
+    assert reads.call_count == 2
 
 
 def test_one_that_fails_takes_everything_back(filled: Store) -> None:

@@ -229,7 +229,7 @@ class _Gathered:
             if refused:
                 return _answer(head, telling.body(TxnOutcome((), ()), tail))
             judge_transaction(store, command)
-            if any(op.verb in _TREES for op in command.ops):
+            if any(map(_may_be_long, command.ops)):
                 return Listing(_Evaluation(telling, tail), lambda made: _answer(head, made.body))
             return _answer(head, telling.body(store.evaluate(command), tail))
 
@@ -255,6 +255,12 @@ def _long_answer(head: bytes, telling: _Telling, outcome: TxnOutcome) -> Steps[R
             body.gather()
             yield
     return _answer(head, body.finish()[0])
+
+
+def _may_be_long(op: TxnOp) -> bool:
+    """Whether it looks at a whole tree, or for the id of a node among all."""
+    node = None if op.record is None else op.record.node
+    return op.verb in _TREES or (node is not None and bool(node.node_id))
 
 
 def _answer(head: bytes, body: bytes) -> Response:
