@@ -8,7 +8,7 @@ the store as it was.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from heapq import merge
@@ -65,8 +65,8 @@ _counters: Final = attrgetter(*_COUNTED)
 _SUMS = ("count", "tree_tombstones", "sessions", "history_rows", "history_bytes")
 _INDEXES = ("kv_index", "tombstones_index", "session_index")
 
-_RECENT_MAX: Final = 1024
-"""So many raw keys are sorted at each scan; with more they join the others."""
+_BLOCK: Final = 512
+"""Raw keys in one block of an ``_Order``; with twice as many it is split."""
 
 _LOOKED_AT: Final = 64
 """Rows that are looked at in one step."""
@@ -86,13 +86,41 @@ CarryOut = Callable[..., Steps[Any]]
 deleted; None: something else was prepared, and it did nothing. See ``PreparedEntry.carry_out``."""
 
 
+class _Order:
+    """Raw keys in order, in blocks: to add one costs the same however many there are."""
+
+    __slots__ = ("_blocks", "_bounds", "count")
+
+    def __init__(self, keys: Iterable[bytes]) -> None:
+        found = sorted(keys)
+        self.count = len(found)
+        self._blocks = [found[at : at + _BLOCK] for at in range(0, len(found) or 1, _BLOCK)]
+        self._bounds = found[_BLOCK::_BLOCK]
+        """Where each block but the first begins."""
+
+    def add(self, raw: bytes) -> None:
+        at = bisect_right(self._bounds, raw)
+        block = self._blocks[at]
+        insort(block, raw)
+        self.count += 1
+        if len(block) == 2 * _BLOCK:
+            self._blocks[at : at + 1] = [block[:_BLOCK], block[_BLOCK:]]
+            self._bounds.insert(at, block[_BLOCK])
+
+    def between(self, start: bytes, stop: bytes) -> list[bytes]:
+        found: list[bytes] = []
+        for at in range(bisect_right(self._bounds, start), bisect_left(self._bounds, stop) + 1):
+            block = self._blocks[at]
+            found += block[bisect_left(block, start) : bisect_left(block, stop)]
+        return found
+
+
 class Batch:
     """One batch under way, or a part of it that may still be given up. Used once, then thrown away."""
 
     __slots__ = (
         "_engine_scan",
         "_history_stop",
-        "_recent",
         "_sorted",
         "changes",
         "count",
@@ -124,9 +152,8 @@ class Batch:
         self._engine_scan: Callable[[bytes, bytes], Rows] = below.scan
         self.overlay: dict[bytes, bytes | None] = {}
         """Raw keys written by this batch; None is a deletion."""
-        self._sorted: list[bytes] = []
-        self._recent: list[bytes] = []
-        """The overlay's keys at the last scan, in two lists: the second is short."""
+        self._sorted: _Order | None = None
+        """The overlay's keys at the last scan."""
         (
             _,
             self.kv_index,
@@ -243,18 +270,13 @@ class Batch:
 
         Sorts only what came since the last call: some commands scan a thousand times and write each time.
         """
-        overlay, most, recent = self.overlay, self._sorted, self._recent
-        fresh = len(overlay) - len(most) - len(recent)
-        if fresh:  # a dictionary keeps the order in which its keys came
-            recent += islice(reversed(overlay), fresh)
-            recent.sort()
-            if len(recent) > _RECENT_MAX:
-                most += recent
-                most.sort()
-                recent.clear()
-        found = most[bisect_left(most, start) : bisect_left(most, stop)]
-        found += recent[bisect_left(recent, start) : bisect_left(recent, stop)]
-        return sorted(found)
+        overlay, known = self.overlay, self._sorted
+        if known is None or len(overlay) > 2 * known.count:
+            known = self._sorted = _Order(overlay)
+        # A dictionary keeps the order in which its keys came.
+        for raw in islice(reversed(overlay), len(overlay) - known.count):
+            known.add(raw)
+        return known.between(start, stop)
 
     def empty_ranges(self) -> Steps[list[tuple[bytes, bytes]]]:
         """Return what is left of ``emptied`` between the rows that were written there afterwards."""
@@ -364,7 +386,7 @@ class Batch:
         while some := list(islice(rows, _LOOKED_AT)):
             recorded += [raw for raw in some if raw.startswith(start)]
             yield
-        self._sorted, self._recent = [], []
+        self._sorted = None
         for raw in recorded:
             row = self.overlay.pop(raw)
             if row is None:  # see ``PreparedEntry.is_spoilt``

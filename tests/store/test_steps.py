@@ -9,10 +9,12 @@ import pytest
 
 from kvnode.store import history, kv
 from kvnode.store import store as store_module
+from kvnode.store.batch import Batch
 from kvnode.store.changes import CheckChange, KeyChange, RegistryChange, SessionChange, TtlChange
 from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
 from kvnode.store.kv import KvDeleteTree, KvSet
+from kvnode.store.records import Meta
 from kvnode.store.results import Result
 from kvnode.store.steps import FREED, Steps, finish
 from kvnode.store.store import Store
@@ -157,3 +159,25 @@ def test_a_prepared_tree_keeps_none_of_its_rows() -> None:
     assert max(len(prepared._written.overlay) for _ in prepared.steps) < 1000
     store.apply_batch([(3001, KvDeleteTree(b"k"))])
     assert (store.count(), prepared.is_due) == (0, True)
+
+
+def test_no_scan_compares_all_that_a_batch_has_written() -> None:
+    """The end of each of many sessions writes a little, and scans."""
+    compared = 0
+
+    class Raw(bytes):
+        def __lt__(self, other: bytes) -> bool:
+            nonlocal compared
+            compared += 1
+            return bytes.__lt__(self, other)
+
+    rng, batch = random.Random(1), Batch(MemoryEngine(), Meta())
+    for _ in range(5000):
+        raw, compared = Raw(rng.randbytes(8)), 0
+        batch.overlay[raw] = b""
+        assert list(batch.scan(raw, raw + b"\0")) == [(raw, b"")]
+        assert compared < 100
+    written = sorted(batch.overlay)
+    for begin in range(0, 4000, 37):
+        found = batch.scan(written[begin], written[begin + 999])
+        assert [raw for raw, _ in found] == written[begin : begin + 999]
