@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing
 from itertools import chain, islice
@@ -32,7 +33,7 @@ from kvnode.store.records import DIGEST_MASK, HELD, KV, MARK_BYTES, SERVICES, Me
 from kvnode.store.registry import Deregister
 from kvnode.store.registry_records import fold
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps, finish, free
+from kvnode.store.steps import FREED, Steps, finish, free
 from kvnode.store.txn import Txn, Verb
 
 CHANGED_MAX: Final = 1000
@@ -319,6 +320,12 @@ class PreparedCommand(PreparedEntry):
         yield
         return self._result
 
+    def free(self) -> Steps[None]:
+        """Free also what was read, and what listeners were told."""
+        yield from super().free()
+        yield from _emptied(self._written.changes)
+        yield from self._read.free()
+
 
 class _Without:
     """An engine without a range of its rows."""
@@ -349,14 +356,15 @@ class _Read:
         self.changed_tables: set[int] = set()
         """Others are scanned in the engine itself: that walks over no deleted rows behind the range."""
         self._rows: set[bytes] = set()
-        self._ranges: list[tuple[bytes, bytes]] = []
+        self._ranges: defaultdict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
+        """By table."""
 
     def get(self, raw: bytes) -> bytes | None:
         self._rows.add(raw)
         return self._snapshot.get(raw)
 
     def scan(self, start: bytes, stop: bytes) -> Rows:
-        self._ranges.append((start, stop))
+        self._ranges[start[0]].append((start, stop))
         return in_parts(self._scan_part, start, stop)
 
     def _scan_part(self, start: bytes, stop: bytes) -> Rows:
@@ -367,11 +375,27 @@ class _Read:
         """Whether any of these rows was read, or looked for."""
         if not self._rows.isdisjoint(changed):
             return True
-        tables = {start[0] for start, _ in self._ranges}
+        tables = self.changed_tables & self._ranges.keys()
         found = sorted([raw for raw in changed if raw[0] in tables])
         return any(
-            bisect_left(found, start) < bisect_left(found, stop) for start, stop in self._ranges
+            bisect_left(found, start) < bisect_left(found, stop)
+            for table in tables
+            for start, stop in self._ranges[table]
         )
+
+    def free(self) -> Steps[None]:
+        """Forget what was read, in steps."""
+        yield from _emptied(self._rows)
+        for ranges in self._ranges.values():
+            yield from _emptied(ranges)
+
+
+def _emptied(items: list[Any] | set[Any]) -> Steps[None]:
+    """Do as ``steps.free``."""
+    while items:
+        for _ in range(min(FREED, len(items))):
+            items.pop()
+        yield
 
 
 def _history_bytes(raw: bytes, old: bytes) -> int:

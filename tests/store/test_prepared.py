@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from itertools import islice
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,9 +22,9 @@ from kvnode.store.locks import KvLock, KvPut, SessionCreate, SessionDestroy
 from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, parts_of
 from kvnode.store.records import KV, RELEASE
 from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import Check, Node
+from kvnode.store.registry_records import Check, Node, Service
 from kvnode.store.results import Result
-from kvnode.store.steps import finish
+from kvnode.store.steps import FREED, finish
 from kvnode.store.store import Store
 from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
@@ -274,3 +275,29 @@ def test_nothing_of_a_former_state_is_used() -> None:
     store.apply_batch([(10, KvDeleteTree(b"big/"))])
     assert store.count() == 0
     assert check(store) == []
+
+
+def test_the_entry_that_removes_a_node_neither_walks_nor_frees_all_that_was_read(
+    monkeypatch: pytest.MonkeyPatch, used_commands: list[bool]
+) -> None:
+    store, node = Store(MemoryEngine()), Node("", "n", "10.0.0.1")
+    services = [Service("n", f"s{number}", f"s{number}") for number in range(1000)]
+    store.apply_batch([(at, Register("n", node, one)) for at, one in enumerate(services, 1)])
+    prepared = store.prepare(Deregister("n"), 1002)
+    assert isinstance(prepared, PreparedCommand)
+    finish(prepared.steps)
+    store.apply_batch([(1001, KvSet(b"other", b""))])
+    search = Mock(wraps=prepared_module.bisect_left)
+    monkeypatch.setattr(prepared_module, "bisect_left", search)
+    finish(store.applying([(1002, Deregister("n"))]))
+    assert (used_commands, search.call_count) == ([True], 0)
+
+    def held() -> int:
+        read = prepared._read
+        return sum(map(len, [prepared._written.changes, read._rows, *read._ranges.values()]))
+
+    left = held()
+    for _ in store.leftovers[-1]:
+        assert left - held() <= FREED
+        left = held()
+    assert left == 0
