@@ -125,12 +125,8 @@ def _trimmed(
     end = _HEADER_BYTES + len(question.raw)
     room -= end
     named = len(question.name) if is_plain else _POINTER_BYTES
-    for (
-        record,
-        more,
-        _,
-        _,
-    ) in chosen:  # up to 4,096 times: most have nothing added, and take the short way
+    # Up to 4,096 times: most have nothing added, and take the short way.
+    for record, more, _, _ in chosen:
         length = record.length
         end += length + _POINTER_BYTES
         room -= length + named

@@ -69,6 +69,7 @@ from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.scaling import Scaling
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.replica.node import Node
+from kvnode.replica.requests.backlog import Backlog
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder, serve_writes
 from kvnode.replica.requests.intake import Intake
@@ -241,6 +242,7 @@ class Parts(Node):
             self.wake,
             self.upgrade.refusal,
             self.deletions.is_large,
+            Backlog(scheduler).begin,
         )
         self.dispatcher = Dispatcher(
             self,

@@ -13,7 +13,6 @@ from kvnode.raft.types import Index
 from kvnode.replica.codec import MAY_BE_NEW, encode
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import Node
-from kvnode.replica.requests.backlog import Backlog
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import (
@@ -102,7 +101,6 @@ class Dispatcher:
         self._node = node
         self._pending = pending
         self._forwarder = forwarder
-        forwarder.in_turns = Backlog(node.scheduler).begin
         self._deletions = deletions
         self._refusal = refusal
         self._judge_lock = judge_lock

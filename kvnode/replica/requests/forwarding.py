@@ -107,11 +107,12 @@ class Forwarder:
         on_progress: Callable[[], None],
         refusal: Callable[[Command, NodeId], KvnodeError | None] = lambda _command, _leader: None,
         is_large_deletion: Callable[[WriteRequest], bool] = lambda _request: False,
+        in_turns: Callable[[Steps[None]], None] = finish,
     ) -> None:
         """Work on the queues of ``pending``.
 
         ``refusal`` says why a command that ``MAY_BE_NEW`` may not be sent to a leader, and
-        ``is_large_deletion`` what a leader may keep for a while.
+        ``is_large_deletion`` what a leader may keep for a while. ``in_turns`` reads its results.
         ``on_progress`` is called when the window opened. Requests that were put back wait for the next
         turn that something else causes, at the latest the next tick: a leader that refuses at once
         must not be asked in a hot loop.
@@ -123,8 +124,7 @@ class Forwarder:
         self._refusal = refusal
         self._is_large_deletion = is_large_deletion
         self._window = _Window(None)
-        self.in_turns: Callable[[Steps[None]], None] = finish
-        """Reads the leader's results; see ``Backlog.begin``."""
+        self._in_turns = in_turns
 
     def follow(self, leader: NodeId | None) -> None:
         """Who leads now. Reads that an earlier leader still has are asked again (RC-33), and so are the
@@ -245,7 +245,7 @@ class Forwarder:
         """Answer one write. False: it was certainly not appended, and waits for a leader again."""
         code, *rest = answer
         if code == "ok":
-            self.in_turns(self._finishing(request, rest[0]))
+            self._in_turns(self._finishing(request, rest[0]))
             return True
         text, took_effect = str(rest[0]), rest[1]
         if code == "not_leader" and took_effect == "no":
