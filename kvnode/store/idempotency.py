@@ -46,6 +46,7 @@ TRIM: Final = 256
 """So many go at once when there are too many: looking for the oldest costs a scan. Never change it."""
 
 IDEMPOTENCY_VERSION: Final = 1
+_PAIR_BYTES_MIN: Final = len(pack(KVPair(b"", b"", 0, 0, 0, 0, "")))
 _BODY: Final = Struct("<BQQ16s")
 """Version, index, modify index, fingerprint; then the packed kind of value and value."""
 _COUNT_VERSION: Final = 1
@@ -78,9 +79,12 @@ def encode_kept(raw: bytes, kept: Kept, bytes_max: int) -> bytes:
         kind = _OUTCOME
     elif isinstance(value, Refused):
         kind = _REFUSED
-    plain = value.as_plain() if isinstance(value, TxnOutcome) else value
-    packed = pack((kind, plain))
-    if len(packed) > bytes_max:
+    packed = None
+    if not isinstance(value, TxnOutcome):
+        packed = pack((kind, value))
+    elif len(value.pairs) * _PAIR_BYTES_MIN <= bytes_max:  # 40,000 would take 0.14 s, for nothing
+        packed = pack((kind, value.as_plain()))
+    if packed is None or len(packed) > bytes_max:
         packed = pack((_REFUSED, Refused(RefusalReason.NOT_KEPT, index)))
     body = _BODY.pack(IDEMPOTENCY_VERSION, index, modify_index, fingerprint) + packed
     return marked(raw, body)

@@ -10,7 +10,7 @@ from kvnode.errors import CorruptLog
 from kvnode.store import idempotency
 from kvnode.store.commands import Command
 from kvnode.store.extensions import KvAdd, KvCopy
-from kvnode.store.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.store.idempotency import Idempotent, Kept, ReapIdempotencyKeys, decode_kept, encode_kept
 from kvnode.store.kv import KvDelete, KvSet
 from kvnode.store.locks import SessionCreate
 from kvnode.store.packing import pack, unpack
@@ -95,6 +95,18 @@ def test_a_result_too_large_to_keep_is_told_and_the_write_not_repeated(store: St
     first = apply(store, written(b"k", txn))
     assert isinstance(first.value, TxnOutcome)
     assert apply(store, written(b"k", txn)) == Result(Refused(RefusalReason.NOT_KEPT, 2), 2)
+
+
+def test_an_outcome_is_kept_to_the_byte_and_a_far_longer_one_is_not_packed() -> None:
+    def kept(pair: KVPair, count: int, bytes_max: int) -> object:
+        write = Kept(1, 1, bytes(16), TxnOutcome((pair,) * count, ()))
+        return decode_kept(b"ik", encode_kept(b"ik", write, bytes_max)).value
+
+    shortest, size = KVPair(b"", b"", 0, 0, 0, 0, ""), 44 * 100 + 26
+    assert kept(shortest, 100, size) == TxnOutcome((shortest,) * 100, ())
+    assert kept(shortest, 100, size - 1) == Refused(RefusalReason.NOT_KEPT, 1)
+    cannot_be_packed = shortest._replace(value=1.5)
+    assert kept(cannot_be_packed, 101, size) == Refused(RefusalReason.NOT_KEPT, 1)
 
 
 def test_the_oldest_keys_go_first_and_the_bound_is_kept(store: Store) -> None:
