@@ -35,9 +35,9 @@ from kvnode.store.steps import Job, Steps, take_share
 ENTRIES_AT_ONCE: Final = 256
 """Entries that take effect together: applying so many short ones takes a few milliseconds."""
 
-BYTES_AT_ONCE: Final = 64 * 1024
-"""The same for their length. RocksDB takes a batch in one step: of 8 transactions of 64 sets in 4 ms, of 64
-in 20 ms, and for each key it costs the same (processor time).
+BYTES_AT_ONCE: Final = 16 * 1024
+"""The same for their length. RocksDB takes a batch in one step: 64 KiB of transactions with short operations
+in 7 to 15 ms. For each key it costs the same.
 """
 
 LATER_MAX: Final = 64
