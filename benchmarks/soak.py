@@ -3,8 +3,9 @@
     python benchmarks/soak.py [--minutes 60] [--rate 200] [--set block_cache_bytes=4194304]
 
 Three fresh nodes with their default settings, and clients at each of them that write, read, list, watch,
-lock, count, register, fire events, follow feeds and read the history of 2,000 keys. A snapshot is saved each
-minute, and each tenth is restored. At the end the cluster is left alone, to see what it gives back.
+lock, count, register, fire events, follow feeds and read the history of 2,000 keys; 300 more only watch. A
+snapshot is saved each minute, and each tenth is restored. At the end the cluster is left alone, to see what
+it gives back.
 
 A table with a line for each minute is printed; its figures are the largest of the three nodes.
 """
@@ -36,6 +37,7 @@ from benchmarks.waiting import Client
 
 _KEYS = 2000
 _CLIENTS = 24
+_WATCHERS = 300
 _FOLLOW_S = 2.0
 _ARCHIVE_S = 60.0
 _RESTORE_EVERY = 10
@@ -205,13 +207,23 @@ class Load:
     def __init__(self, ports: Sequence[int], rate: float) -> None:
         """``rate``: how many of `SHARES` are begun in a second."""
         self._users = [User(ports[number % len(ports)], number) for number in range(_CLIENTS)]
+        self._watchers = [User(ports[number % len(ports)], number) for number in range(_WATCHERS)]
         self._pause_s = len(self._users) / rate
         self.done = 0
         self.failed: Counter[str] = Counter()
 
     async def run(self) -> None:
         """Go on until cancelled."""
-        await asyncio.gather(*map(self._work, self._users))
+        await asyncio.gather(*map(self._work, self._users), *map(self._watch, self._watchers))
+
+    async def _watch(self, user: User) -> None:
+        """Wait for changes of a key all the time, as most programs do: what waits for long grows old."""
+        while True:
+            try:
+                await user.ask("GET", f"/v1/kv/soak/remembered?index={user.index}")
+            except (HarnessError, OSError) as error:
+                self.failed[f"watcher: {error}"[:150]] += 1
+                await asyncio.sleep(1.0)
 
     async def _work(self, user: User) -> None:
         actions, weights = list(SHARES), list(SHARES.values())

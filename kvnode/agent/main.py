@@ -95,11 +95,11 @@ def _tune_interpreter() -> None:
     # After a sync, the disk thread needs the interpreter for microseconds. By default a busy event loop
     # may keep it waiting for 5 ms: thirty times as long as the sync.
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
-    # Requests leave no reference cycles. The default threshold of 700 would scan young objects hundreds
-    # of times a second for nothing, and sometimes all objects, which causes a pause. With these, a scan is of
-    # some 10,000 objects at most, also while a command builds a large batch, and a scan of all objects comes
-    # after twenty million new ones.
-    gc.set_threshold(2_500, 3, 2_700)
+    # Requests leave no reference cycles (test_cycles.py). The default threshold of 700 would scan young
+    # objects hundreds of times a second for nothing, and sometimes all objects, which causes a pause. With
+    # these, a scan is of some 10,000 objects at most, also while a command builds a large batch. A scan of
+    # all objects comes after two million new ones: that bounds what a cycle costs which was overlooked.
+    gc.set_threshold(2_500, 3, 160)
 
 
 def _tune_allocator() -> None:

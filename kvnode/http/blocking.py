@@ -54,6 +54,16 @@ class Parked:
         self.settled = False
         """Answered, or given up by its client."""
 
+    def settle(self) -> Done[ReadView]:
+        """Let go of ``done``, and return it: that knows this query, and a cycle would keep the answer."""
+        self.settled = True
+        done, self.done = self.done, _nobody
+        return done
+
+
+def _nobody(_view: ReadView | None, _error: KvnodeError | None) -> None:
+    """A query is answered once."""
+
 
 class Blocking:
     """All blocking queries of one server."""
@@ -97,7 +107,7 @@ class Blocking:
     def cancel(self, parked: Parked) -> None:
         """The client is gone: forget its query. Idempotent."""
         if not parked.settled:
-            parked.settled = True
+            parked.settle()
             self._unpark(parked)
 
     def close(self) -> None:
@@ -144,9 +154,8 @@ class Blocking:
             self._expire(parked)
 
     def _answer(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
-        parked.settled = True
         self._unpark(parked)
-        parked.done(view, error)
+        parked.settle()(view, error)
 
     def _park(self, parked: Parked) -> None:
         """Wait for a change, or for the time-out.

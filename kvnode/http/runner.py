@@ -10,6 +10,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any
 
+from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.seen import judge
 from kvnode.errors import KvnodeError, PermissionDenied
 from kvnode.http import errors, idempotency
@@ -152,18 +153,19 @@ class Runner:
 
         So is a change of the access rules that has to begin again.
         """
+        answer = partial(self._answer_if_allowed, route, request, read)
+        return Read(read.options, answer, read.watch, read.v1)
+
+    def _answer_if_allowed(
+        self, route: Route, request: Request, read: Read, store: Store, view: ReadView, options: Options
+    ) -> Any:  # fmt: skip
         assert route.needs is not None, "it was judged"
-        needs = partial(route.needs, request, self._replica.store)
-
-        def answer(store: Store, view: ReadView, options: Options) -> Any:
-            judge(store, needs())
-            found = read.answer(store, view, options)
-            if isinstance(found, Write) and found.anew is not None:
-                return Write(found.command, found.answer, found.v1, again)
-            return found
-
-        again = Read(read.options, answer, read.watch, read.v1)
-        return again
+        judge(store, route.needs(request, self._replica.store))
+        found = read.answer(store, view, options)
+        if isinstance(found, Write) and found.anew is not None:
+            again = self._judged_again(route, request, read)
+            return Write(found.command, found.answer, found.v1, again)
+        return found
 
     def start(
         self, operation: Operation, respond: Respond, stamp: Stamp | None = None, secret: str = ""
@@ -211,23 +213,7 @@ class Runner:
 
         ``is_sure``: this node knows the newest rules, so a refusal is final.
         """
-
-        def again(_view: ReadView | None, error: KvnodeError | None) -> None:
-            if error is not None:
-                respond(errors.refuse(error, v1=write.v1, write=False))
-            else:
-                self._write(access, secret, write, command, respond, is_sure=True)
-
-        def done(result: Any, error: KvnodeError | None) -> None:
-            if error is None:
-                value = result.value
-                if isinstance(value, Refused) and value.reason == RULES_CHANGED:
-                    self._replica.read(Consistency.CONSISTENT, again)
-                    return
-                if isinstance(value, TxnOutcome):
-                    result = result._replace(value=visible(authorizer, value))
-            self._done(write, respond, secret, result, error)
-
+        again = partial(self._write_again, access, secret, write, command, respond)
         try:
             permitted, authorizer = access.permit(secret, command, is_sure=is_sure)
         except PermissionDenied as denied:
@@ -237,7 +223,30 @@ class Runner:
             else:
                 self._replica.read(Consistency.CONSISTENT, again)
             return
-        self._replica.write(permitted, done)
+        done = self._doing(write, respond, secret)
+        self._replica.write(permitted, partial(self._written, authorizer, again, done))
+
+    def _write_again(
+        self, access: AccessControl, secret: str, write: Write, command: Command, respond: Respond,
+        _view: ReadView | None, error: KvnodeError | None,
+    ) -> None:  # fmt: skip
+        if error is not None:
+            respond(errors.refuse(error, v1=write.v1, write=False))
+        else:
+            self._write(access, secret, write, command, respond, is_sure=True)
+
+    def _written(
+        self, authorizer: Authorizer, again: Done[ReadView], done: Done[Any],
+        result: Any, error: KvnodeError | None,
+    ) -> None:  # fmt: skip
+        if error is None:
+            value = result.value
+            if isinstance(value, Refused) and value.reason == RULES_CHANGED:
+                self._replica.read(Consistency.CONSISTENT, again)
+                return
+            if isinstance(value, TxnOutcome):
+                result = result._replace(value=visible(authorizer, value))
+        done(result, error)
 
     def cancel(self, parked: Parked) -> None:
         """The client of a blocking read is gone. Idempotent."""

@@ -134,10 +134,9 @@ class AclRows:
             engine = self._replica.store.engine
             as_of = read_acl_index(engine.get)
             change = plan(engine)
-            return Write(change.command(as_of), change.answer, anew=begin)
+            return Write(change.command(as_of), change.answer, anew=self.change(plan))
 
-        begin = Read(NO_OPTIONS, answer)
-        return begin
+        return Read(NO_OPTIONS, answer)
 
     async def change_in_turns(self, request: Request, plan: LongPlan) -> Response:
         """Do as ``change`` for a request that needs ``ACL_WRITE``, and let others run meanwhile."""

@@ -418,12 +418,15 @@ class _Feed:
         watches = feeds.replica.watches
         loop = asyncio.get_running_loop()
         woken: asyncio.Future[bool] = loop.create_future()
+        is_parked = True
 
         def wake(beat: bool) -> None:
             # Parked until now, so nothing under the prefix was missed up to here. Once only: the position
             # must not move past what changes until its turn comes.
-            timer.cancel()
-            watches.cancel(watcher)
+            nonlocal is_parked
+            if not is_parked:
+                return
+            is_parked = False
             if watches.settled > self.position.index:
                 self.position = Position(watches.settled, None)
             feeds.resume(woken, beat)

@@ -219,21 +219,24 @@ class _Gathered:
         )
         if self._writes and not refused and not self._doomed:
             return Write(command, partial(_written, telling))
-
-        def evaluate(store: Store, view: ReadView, options: Options) -> Response | Listing:
-            head, tail = VARY + JSON_TYPE, b""
-            if not self._writes:
-                known = b"true" if view.known_leader else b"false"
-                head = _READ_HEAD % (known, view.last_contact_ms, options.effective)
-                tail = _READ_TAIL % (view.last_contact_ms * 1_000_000, known)
-            if refused:
-                return _answer(head, telling.body(TxnOutcome((), ()), tail))
-            judge_transaction(store, command)
-            if any(map(_may_be_long, command.ops)):
-                return Listing(_Evaluation(telling, tail), lambda made: _answer(head, made.body))
-            return _answer(head, telling.body(store.evaluate(command), tail))
-
+        evaluate = partial(self._evaluate, telling)
         return Read(options.fresh() if self._writes else options.judged(), evaluate)
+
+    def _evaluate(
+        self, telling: _Telling, store: Store, view: ReadView, options: Options
+    ) -> Response | Listing:
+        command = telling.command
+        head, tail = VARY + JSON_TYPE, b""
+        if not self._writes:
+            known = b"true" if view.known_leader else b"false"
+            head = _READ_HEAD % (known, view.last_contact_ms, options.effective)
+            tail = _READ_TAIL % (view.last_contact_ms * 1_000_000, known)
+        if telling.refused:
+            return _answer(head, telling.body(TxnOutcome((), ()), tail))
+        judge_transaction(store, command)
+        if any(map(_may_be_long, command.ops)):
+            return Listing(_Evaluation(telling, tail), lambda made: _answer(head, made.body))
+        return _answer(head, telling.body(store.evaluate(command), tail))
 
 
 # -- answering ------------------------------------------------------------------------------------

@@ -1,0 +1,98 @@
+"""What a request leaves is freed at once: no reference cycle keeps it.
+
+A node seldom scans all its objects, so whatever has lived for a while stays for long. In compiled modules
+each ``def`` inside a function is such a cycle; ``test_compiled.py`` runs this on them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.conformance.wire import read_answer
+from tests.http.conftest import Node, Start
+from tests.http.test_fast import request, talk, until
+
+TOKEN = "11111111-1111-4111-8111-111111111111"
+SHOWN = b"X-Consul-Token: %b\r\n" % TOKEN.encode()
+RULES = {"acl_enabled": True, "acl_default_policy": "deny", "acl_initial_management": TOKEN}
+BODIES = {
+    "/v1/kv/a": "value",
+    "/v1/kv/a?cas=x": "refused",
+    "/v1/txn": [{"KV": {"Verb": "set", "Key": "b"}}],
+    "/v1/txn?stale": [{"KV": {"Verb": "get-tree", "Key": ""}}],
+    "/v1/catalog/register": {"Node": "n", "Address": "10.0.0.1"},
+    "/v1/session/create": {},
+    "/v1/event/fire/e": "",
+    "/v1/acl/token": {},
+    "/v1/acl/policy": {"Name": "p"},
+    "/v1/acl/role": {"Name": "r"},
+}
+LISTS = ["/v1/kv/a", "/v1/kv/?recurse", "/v1/catalog/nodes", "/v1/session/list"]
+
+
+@contextmanager
+def no_cycles() -> Iterator[None]:
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        yield
+        gc.collect()
+        found = Counter(
+            getattr(each, "__qualname__", type(each).__name__)
+            for each in gc.garbage
+            if str(getattr(each, "__module__", "")).startswith("kvnode.")
+        )
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+    assert not found
+
+
+@pytest.fixture(params=[{}, RULES, {"fast_path": False}], ids=["lean", "rules", "full"])
+async def node(start: Start, request: pytest.FixtureRequest) -> Node:
+    return await start(**request.param)
+
+
+async def test_reads_writes_and_refusals_leave_none(node: Node) -> None:
+    paths = [*LISTS, "/v1/kv/none", "/v1/health/service/s", "/v1/event/list", "/nothing"]
+    asked = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
+    asked += [("GET", path, None) for path in paths]
+    with no_cycles():
+        for method, path, body in asked:
+            for shown in (SHOWN, b""):
+                await talk(node, request(method, path, body, shown))
+        await until(lambda: not node.server.gate.connections)
+
+
+@pytest.mark.parametrize("path", LISTS)
+@pytest.mark.parametrize("is_patient", [True, False])
+@pytest.mark.usefixtures("hurried")
+async def test_blocking_queries_leave_none(node: Node, path: str, is_patient: bool) -> None:
+    wait = "1ms" if is_patient else "1m"
+    target = f"{path}{'&' if '?' in path else '?'}index=1000&wait={wait}"
+    with no_cycles():
+        reader, writer = await node.connect()
+        writer.write(request("GET", target, extra=SHOWN))
+        await (read_answer(reader) if is_patient else until(lambda: node.server.gate.parked))
+        writer.close()
+        await until(lambda: not node.server.gate.connections and not node.server.gate.parked)
+
+
+@pytest.mark.usefixtures("hurried")
+async def test_a_feed_leaves_none(node: Node) -> None:
+    with no_cycles():
+        reader, writer = await node.connect()
+        writer.write(request("GET", "/v1/watch/", extra=SHOWN))
+        for number in range(3):
+            await until(lambda: node.replica.watches.count)
+            await talk(node, request("PUT", f"/v1/kv/{number}", b"", SHOWN))
+            await asyncio.wait_for(reader.readuntil(b"event: set"), 10)
+        writer.close()
+        await until(lambda: not node.server.gate.connections and not node.replica.watches.count)
