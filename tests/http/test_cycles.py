@@ -62,6 +62,7 @@ async def node(start: Start, request: pytest.FixtureRequest) -> Node:
 
 async def test_reads_writes_and_refusals_leave_none(node: Node) -> None:
     paths = [*LISTS, "/v1/kv/none", "/v1/health/service/s", "/v1/event/list", "/nothing"]
+    paths += ["/v1/agent/services", "/v1/agent/service/s"]
     asked = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
     asked += [("GET", path, None) for path in paths]
     with no_cycles():

@@ -101,16 +101,16 @@ class RegistrationRoutes:
         watch: Watch | None = None,
     ) -> Read:
         """Read this node's own state, without a leader, once it has what was written through this node."""
-
-        def look(
-            store: Store, _view: ReadView, options: Options
-        ) -> Response | Write | Read | Listing:
-            if store.applied_index < self._written and options.consistency is Consistency.STALE:
-                return Read(options.fresh(), look)
-            return answer(store.registry())
-
         local = options._replace(consistency=Consistency.STALE, max_stale_ms=0)
-        return Read(local, look, watch)
+        return Read(local, partial(self._look, answer), watch)
+
+    def _look(
+        self, answer: Callable[[Registry], Response | Write | Listing],
+        store: Store, _view: ReadView, options: Options,
+    ) -> Response | Write | Read | Listing:  # fmt: skip
+        if store.applied_index < self._written and options.consistency is Consistency.STALE:
+            return Read(options.fresh(), partial(self._look, answer))
+        return answer(store.registry())
 
     def _list(self, path: str, document: Shown, item: Field, parameter: Parameter) -> Route:
         """Declare a route that shows what its function returns, and is described by its docstring."""
