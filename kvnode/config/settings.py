@@ -736,7 +736,7 @@ class Config:
         bounds=(64 * _KIB, 64 * _GIB),
     )
     recent_keys_bytes: int = _storage(
-        320 * _MIB,
+        272 * _MIB,
         "Keys that are kept in memory as they were last read or written; never more than the machine or the "
         "container has beyond 512 MiB.",
         unit="bytes",
