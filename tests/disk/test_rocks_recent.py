@@ -178,3 +178,17 @@ def test_a_small_container_keeps_its_memory(
 def test_a_system_without_groups_has_what_the_machine_has(machine: Path) -> None:
     assert memory.spare_bytes(320 * MIB, machine) == 320 * MIB
     assert memory.spare_bytes(0, machine) == 0
+
+
+def test_others_get_the_interpreter_while_everything_is_freed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That is done in a thread, but compiled code does not let go by itself."""
+    pauses: list[float] = []
+    kept = RecentRows(16 * MIB)
+    for key, value in rows(5000):
+        kept.add(key, value)
+    with monkeypatch.context() as patch:
+        patch.setattr("time.sleep", pauses.append)
+        kept.close()
+    assert len(pauses) > 900

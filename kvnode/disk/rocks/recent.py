@@ -8,6 +8,7 @@ single rows than as blocks, and a compaction does not empty it.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection
 from itertools import islice
 from typing import Final
@@ -100,7 +101,11 @@ class RecentRows:
         """Free everything, in any thread; nothing is kept any more."""
         self._share = 0
         for part in (*self._former, *self._parts):
-            part.clear()
+            if part:
+                part.clear()
+                time.sleep(
+                    0
+                )  # compiled code keeps the interpreter until it waits: 0.1 s for a million
 
 
 def _drop_oldest(part: dict[bytes, bytes]) -> int:

@@ -11,12 +11,12 @@ import zlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import chain, islice, pairwise
+from itertools import chain, islice, pairwise, repeat
 from typing import IO, Final
 
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD
 from kvnode.store.engine import Write
-from kvnode.store.steps import Steps
+from kvnode.store.steps import STEPS, Steps
 
 RUN_BYTES: Final = 256 * 1024
 """Sorted and put aside in one step: 1 to 2 ms."""
@@ -36,7 +36,7 @@ class _Run:
         self.blocks: list[tuple[int, int]] = []
         """Place and length in the file, once the rows are put aside."""
 
-    def put_aside(self, file: IO[bytes]) -> None:
+    def put_aside(self, file: IO[bytes]) -> Steps[None]:
         rows, self.rows = sorted(self.rows), []
         self.first, self.last = rows[0][0], rows[-1][0]
         # zlib's checksum guards all of it. Deletions are compressed: they have to fit on a full volume.
@@ -45,6 +45,7 @@ class _Run:
         for at in range(0, len(rows), length):
             block = zlib.compress(marshal.dumps(rows[at : at + length]), level)
             self.blocks.append((file.tell(), file.write(block)))
+        yield from repeat(None, STEPS)  # it took as long as so many: time to look at the clock
 
     def read(self, file: IO[bytes]) -> Iterator[Write]:
         for place, length in self.blocks:
@@ -66,12 +67,11 @@ def in_order(batch: Iterable[Write], file: IO[bytes]) -> Steps[Iterator[Write]]:
             run.rows.append(row)
             run.size += len(row[0]) + len(row[1] or b"") + WRITE_OVERHEAD
             if run.size >= RUN_BYTES:
-                run.put_aside(file)
+                yield from run.put_aside(file)
         yield
     for runs in kinds.values():
         if runs[-1].rows:
-            runs[-1].put_aside(file)
-            yield
+            yield from runs[-1].put_aside(file)
     parts: list[Iterable[Write]] = []
     for first in sorted(kinds):
         parts.append((yield from _merged(kinds[first], file)))  # noqa: PERF401
