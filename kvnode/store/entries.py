@@ -24,6 +24,7 @@ def apply_entries(
     expected: int,
     results: list[Result],
     digests: list[int],
+    rows_max: int,
 ) -> Steps[Result] | None:
     """Apply the entries that have no result yet, up to one that takes several steps.
 
@@ -33,15 +34,18 @@ def apply_entries(
         expected: The index of the first one without a result.
         results: Get one for each.
         digests: Gets the digest after each, at its index modulo the length of this list.
+        rows_max: No further one is begun once the batch has written more rows.
 
     Returns:
-        The steps of that one; None: all are applied.
+        The steps of that one; None: all are applied, or enough.
 
     Raises:
         InvariantBroken: See ``Store.apply_batch``.
     """
     kept = len(digests)
     for position in range(len(results), len(entries)):
+        if len(batch.overlay) > rows_max:
+            break
         index, command = entries[position]
         if index != expected or index < 1:
             raise InvariantBroken(f"entry {index} cannot be applied after {expected - 1}")

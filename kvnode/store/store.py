@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -174,12 +175,16 @@ class Store:
         self.leftovers.clear()
         return results
 
-    def applying(self, entries: Sequence[tuple[int, Command | None]]) -> Steps[list[Result]]:
+    def applying(
+        self, entries: Sequence[tuple[int, Command | None]], rows_max: int = sys.maxsize
+    ) -> Steps[list[Result]]:
         """Do the same in steps, so that others may have their turn.
 
         Until everything is computed nothing has changed for a reader; then all of it takes effect in one
         step, and whoever listens is told in further ones. Between the first step and the last nothing else
         may be applied. Who gives it up, or dies, before it takes effect has changed nothing.
+
+        The entry that makes it more than ``rows_max`` rows is the last one: the others get no result.
         """
         if not entries:
             return []
@@ -192,7 +197,7 @@ class Store:
         self._ring_last = entries[-1][0]
         results: list[Result] = []
         digests = self._ring
-        while (steps := apply_entries(batch, entries, last + 1, results, digests)) is not None:
+        while steps := apply_entries(batch, entries, last + 1, results, digests, rows_max):
             last, command = entries[len(results)]
             assert command is not None, "it takes steps"
             try:
@@ -204,7 +209,7 @@ class Store:
             self.forget_prepared()
             return (yield from self.applying(entries))
         empty = (yield from batch.empty_ranges()) if batch.emptied else ()
-        last = entries[-1][0]
+        last = entries[len(results) - 1][0]
         meta = batch.meta(last)
         rows = len(batch.overlay)
         is_large = rows > WRITE_AT_ONCE

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import random
 import tracemalloc
@@ -52,3 +53,18 @@ def test_the_memory_for_deleting_a_tree_does_not_grow_with_it(tmp_path: Path) ->
     assert peak < 5_000_000
     assert (store.count(), store.meta.history_rows) == (0, 2 * keys)
     store.close()
+
+
+def test_a_deletion_that_is_given_up_keeps_nothing_of_the_engine(tmp_path: Path) -> None:
+    """Its scan would keep the directory locked until the garbage collector comes."""
+    store = Store(RocksEngineFactory(tmp_path).open_current())
+    store.apply_batch([(n, KvSet(b"big/%d" % n, b"")) for n in range(1, 1001)])
+    prepared = store.prepare(KvDeleteTree(b"big/"), 1001)
+    while not 100 < prepared.keys < 1000:
+        next(prepared.steps)
+    gc.disable()
+    try:
+        store.close()
+        RocksEngineFactory(tmp_path).open_current().close()
+    finally:
+        gc.enable()

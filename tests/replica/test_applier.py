@@ -9,9 +9,12 @@ from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, SnapshotMeta
 from kvnode.replica.facade import Consistency
 from kvnode.store import store as store_module
+from kvnode.store.extensions import KvCopy
 from kvnode.store.kv import KvDeleteTree
+from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Answers, Cluster, Machine
 from tests.store.checks import check
+from tests.store.memory import MemoryEngine
 from tests.store.reads import list_keys
 
 
@@ -229,3 +232,28 @@ def test_what_is_given_up_half_way_never_takes_effect() -> None:
     release(cluster)
     cluster.until(lambda: not leader.replica.store.count())
     assert follower.store.count() == 9
+
+
+def test_short_entries_that_write_much_are_not_all_one_batch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A node that caught up with 256 trims of the history stood still for 0.7 s at a time."""
+    cluster = Cluster(3).found()
+    leader = cluster.led_by(0)
+    sets = [TxnOp(Verb.SET, b"0/%d" % number) for number in range(400)]
+    assert cluster.ask(leader, Txn(tuple(sets), 0))
+    sizes: list[int] = []
+    real = MemoryEngine.write
+    monkeypatch.setattr(
+        MemoryEngine, "write", lambda engine, rows: sizes.append(len(rows)) or real(engine, rows)
+    )
+    copies = [
+        KvCopy(b"0/", b"%d/" % to, True, False, False, None, 400, 1 << 20, 100)
+        for to in range(1, 11)
+    ]
+    asked = [leader.ask(copy) for copy in copies]
+    cluster.until(lambda: all(answers.calls for answers in asked))
+    assert [answers.value.value for answers in asked] == [400] * 10
+    alike(cluster)
+    assert leader.replica.store.count() == 11 * 400
+    assert 2 * 3 * 400 < max(sizes) < 3 * 3 * 400

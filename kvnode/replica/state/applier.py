@@ -40,6 +40,10 @@ BYTES_AT_ONCE: Final = 16 * 1024
 in 7 to 15 ms. For each key it costs the same.
 """
 
+ROWS_AT_ONCE: Final = 2000
+"""The same for what they write. A trim of the history is short and removes 4,000 rows; a node that catches up
+meets hundreds in a row, and in one batch each would walk over what the others have removed."""
+
 LATER_MAX: Final = 64
 """Entries that a follower leaves for the next tick; more would make a long turn of it."""
 
@@ -221,11 +225,13 @@ class Applier:
         if membership_changed:
             # First: a session that begins in this batch is judged by the members that there are.
             self._before_membership()
-        results = yield from self._node.store.applying(batch)
-        if pending.has_proposed:
-            for entry, result in zip(committed, results, strict=True):
-                pending.applied(entry.index, entry.term, result)
-        self._applied(membership_changed)
+        while batch:
+            results = yield from self._node.store.applying(batch, ROWS_AT_ONCE)
+            if pending.has_proposed:
+                for entry, result in zip(committed, results, strict=False):
+                    pending.applied(entry.index, entry.term, result)
+            committed, batch = committed[len(results) :], batch[len(results) :]
+            self._applied(membership_changed)
 
     # -- the end of a restore -----------------------------------------------------------------------
 
