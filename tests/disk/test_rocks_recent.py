@@ -184,11 +184,7 @@ def test_others_get_the_interpreter_while_everything_is_freed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """That is done in a thread, but compiled code does not let go by itself."""
-    pauses: list[float] = []
-    kept = RecentRows(16 * MIB)
-    for key, value in rows(5000):
-        kept.add(key, value)
-    with monkeypatch.context() as patch:
-        patch.setattr("time.sleep", pauses.append)
-        kept.close()
-    assert len(pauses) > 900
+    pauses: list[None] = []
+    monkeypatch.setattr(recent, "give_way", lambda: pauses.append(None))
+    RecentRows(MIB).close()
+    assert len(pauses) == PARTS

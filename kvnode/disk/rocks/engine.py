@@ -21,7 +21,6 @@ between. The result has the newest applied index and a hole in its middle. So ea
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -47,7 +46,7 @@ from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import OWN, Milestones
-from kvnode.disk.rocks.priority import lower_compaction
+from kvnode.disk.rocks.priority import give_way, lower_compaction
 from kvnode.disk.rocks.recent import RecentRows
 from kvnode.disk.rocks.records import check_records
 from kvnode.disk.rocks.table import Table
@@ -74,9 +73,6 @@ RECLAIM_BYTES_MAX: Final = 128 * 1024 * 1024
 RECLAIM_SPARE_BYTES: Final = 1024 * 1024
 WRITE_BUFFER_BYTES_MIN: Final = 64 * 1024
 """RocksDB raises anything lower to this."""
-
-_ROWS_AT_ONCE: Final = 1000
-"""Compiled code keeps the interpreter from the event loop until it waits: so it does, for no time."""
 
 _KEY: Final = itemgetter(0)
 
@@ -483,10 +479,9 @@ class RocksEngine:
                 return
             alive = 0
             with closing(self.scan(b"", None)) as rows:
-                for number, (key, row) in enumerate(rows):
+                for key, row in rows:
                     alive += len(key) + len(row)
-                    if number % _ROWS_AT_ONCE == 0:
-                        time.sleep(0)
+                    give_way()
             if alive + alive // 4 + RECLAIM_SPARE_BYTES > free:
                 return
             self._db.flush()

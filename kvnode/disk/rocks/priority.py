@@ -20,3 +20,11 @@ def lower_compaction() -> None:
             with suppress(OSError):  # it has just ended
                 if (thread / "comm").read_bytes().startswith(b"rocksdb:low"):
                     os.setpriority(os.PRIO_PROCESS, int(thread.name), nice)
+
+
+def give_way() -> None:
+    """Let the event loop have the interpreter, if it waits for it.
+
+    Compiled code in another thread keeps it for as long as it runs. This module is not compiled, and any
+    interpreted function looks whether another thread has asked.
+    """

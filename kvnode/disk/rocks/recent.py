@@ -8,11 +8,11 @@ single rows than as blocks, and a compaction does not empty it.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection
 from itertools import islice
 from typing import Final
 
+from kvnode.disk.rocks.priority import give_way
 from kvnode.store.engine import Write
 from kvnode.store.records import KV
 
@@ -101,11 +101,8 @@ class RecentRows:
         """Free everything, in any thread; nothing is kept any more."""
         self._share = 0
         for part in (*self._former, *self._parts):
-            if part:
-                part.clear()
-                time.sleep(
-                    0
-                )  # compiled code keeps the interpreter until it waits: 0.1 s for a million
+            part.clear()
+            give_way()  # a million keys take 0.1 s
 
 
 def _drop_oldest(part: dict[bytes, bytes]) -> int:
