@@ -323,3 +323,11 @@ def test_the_catalog_is_searched_a_page_in_each_round(monkeypatch: pytest.Monkey
     cluster.until(lambda: registry(leader).node("z") is None)
     assert leader.replica.registrar._rounds >= rounds + 4
     assert len(registry(leader).nodes()) == 8
+
+
+def test_a_newcomer_does_not_wait_for_the_next_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It was ready before, and refused to register a service: "Missing node registration"."""
+    cluster, leader = led()
+    monkeypatch.setattr("kvnode.replica.clocks.registrar.ROUND_S", 1000.0)
+    cluster.add("n3").start()
+    cluster.until(lambda: registry(leader).node("n3"))

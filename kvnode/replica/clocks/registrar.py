@@ -78,7 +78,7 @@ class Registrar:
         self._round_at = 0.0
         """When the last round was, by the clock."""
         self._rounds = 0
-        self._is_sweeping = False
+        self._has_changed = self._is_sweeping = False
         self._swept: CatalogNode | None = None
         """Up to which node the catalog was searched; None: the search begins with the first."""
 
@@ -106,6 +106,9 @@ class Registrar:
 
     def run(self) -> None:
         """Compare the catalog with the membership, several times a second."""
+        if self._has_changed:  # a newcomer is ready in a moment, and its clients register services
+            self._has_changed = False
+            self._introduce()
         step_s = self._clock.now - self._round_at
         if step_s < ROUND_S:
             return
@@ -144,6 +147,7 @@ class Registrar:
 
     def members_changed(self) -> None:
         """A membership was committed: look at the whole catalog, from the next round on."""
+        self._has_changed = True
         self._rounds = 0
         self._swept = None
 
