@@ -287,12 +287,14 @@ class Store:
         parts, prepared = parts_of(command), self._prepared
         if prepared is not None and prepared.at == at and prepared.command in parts:
             return None
+        history_max = 2 * self._meta.history_limit if self._meta.recording else 0
         for tree in [part for part in parts if isinstance(part, KvDeleteTree)]:
-            size = 0
+            size = history_bytes = 0
             with closing(self.engine.scan(*key_range(KV, tree.prefix))) as rows:
                 for raw, record in rows:
-                    size += 3 * len(raw) + len(record) + DELETED_OVERHEAD
-                    if size > bytes_max:
+                    size += 3 * len(raw) + DELETED_OVERHEAD
+                    history_bytes += len(record)
+                    if size + min(history_bytes, history_max) > bytes_max:
                         return tree
                     yield
         return None

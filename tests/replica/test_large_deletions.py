@@ -409,3 +409,16 @@ def test_a_tree_that_nobody_has_prepared_is_not_held_in_memory(
     alike(cluster)
     assert used == [True] * 3
     assert list_keys(leader.replica.store) == [b"big/after"]
+
+
+@pytest.mark.parametrize(("full", "preparing"), [(0, 0), (1, 2)])
+def test_nothing_is_prepared_on_a_volume_that_is_nearly_full(
+    used: list[bool], full: int, preparing: int
+) -> None:
+    """Its flush made RocksDB compact the whole tree once more, and that ended the node."""
+    cluster, leader = filled(level=1)
+    cluster.machines[full].replica.write_refusal = "the volume is nearly full"
+    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    alike(cluster)
+    assert used == [True] * preparing
+    assert leader.replica.store.count() == 0

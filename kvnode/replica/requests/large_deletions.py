@@ -92,7 +92,8 @@ class LargeDeletions:
 
     def keep(self, request: WriteRequest) -> bool:
         """Keep a write that is about to be proposed, if it deletes much."""
-        if request is self._due or not self.is_large(request):
+        # Not on a volume that is nearly full: see ``Preparer.resume``.
+        if request is self._due or self._node.write_refusal or not self.is_large(request):
             return False
         if request.has_company:
             # Others would wait as long as it does. The peer was behind, and took it for a small one.

@@ -104,7 +104,9 @@ class Preparer:
         if self._next is not None and (prepared is None or prepared.at > node.raft.log.last_index):
             # What is prepared for an entry that is in the log already is needed first.
             (command, at), self._next = self._next, None
-            if at > store.applied_index:
+            # A table comes with a flush, after which RocksDB may rewrite all that is about to be deleted.
+            # A volume that is nearly full has no room for that.
+            if at > store.applied_index and not node.write_refusal:
                 store.prepare(command, at)
             prepared = store.prepared
         if prepared is None:
