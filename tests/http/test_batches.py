@@ -192,6 +192,17 @@ async def test_no_answer_takes_the_place_of_one_that_could_not_be_sent(
     writer.close()
 
 
+async def _closed_in_each_turn(node: Node) -> list[int]:
+    """Until no connection is left."""
+    gate = node.server.gate
+    closed = []
+    async with asyncio.timeout(10):
+        while before := gate.connections:
+            await asyncio.sleep(0)
+            closed.append(before - gate.connections)
+    return closed
+
+
 @pytest.mark.parametrize("how", ["hang up", "are idle"])
 async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: str) -> None:
     count, hub, gate = 2 * STEPS_MAX + 10, node.server._hub, node.server.gate
@@ -203,12 +214,7 @@ async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: st
     else:
         for connection in hub.connections:
             connection.deadline = 0.0
-    closed = []
-    async with asyncio.timeout(10):
-        while before := gate.connections:
-            await asyncio.sleep(0)
-            closed.append(before - gate.connections)
-    assert max(closed) <= STEPS_MAX
+    assert max(await _closed_in_each_turn(node)) <= STEPS_MAX
 
 
 @pytest.mark.parametrize("resets", [False, True], ids=["closed", "reset"])
@@ -229,10 +235,5 @@ async def test_so_are_those_of_the_full_shell(
         linger = struct.pack("ii", resets, 0)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
         writer.close()
-    closed = []
-    async with asyncio.timeout(10):
-        while before := gate.connections:
-            await asyncio.sleep(0)
-            closed.append(before - gate.connections)
-    assert max(closed) <= ENDINGS_MAX
+    assert max(await _closed_in_each_turn(node)) <= ENDINGS_MAX
     await _until(lambda: not gate.parked and not gate.requests)
