@@ -6,7 +6,7 @@ For each number of keys three fresh nodes are filled and measured: processor tim
 in turns with a cluster of 1,000 keys; memory, a restart, and every kind of request whose work grows with the
 data or with the clients. During each, another process asks all nodes for their health, writes and reads, and
 notes the slowest answer of each kind, and the slowest sync of the disk itself. A node's most memory is
-noted too.
+noted too, and how many long turns the nodes have counted. A step that fails is noted, and the next follows.
 """
 
 from __future__ import annotations
@@ -50,6 +50,8 @@ _COPIED = 5_000
 """Keys with a time to live: as many as one copy takes."""
 _FOLLOWERS = 2_000
 """Clients that follow a prefix of 100 keys."""
+_CROWD = 2_000
+"""Clients that put and get at the same time."""
 _STEADY_S = 5
 """For how long their keys change, and one client sends large values."""
 _PAGE = 100_000
@@ -90,6 +92,12 @@ class Step:
     peak_mib: int = 0
     failed: int = 0
     elections: int = 0
+    long_turns: int = 0
+    """In which a node worked for more than 10 ms, of all nodes."""
+    longer_turns: int = 0
+    """The same for 25 ms."""
+    error: str = ""
+    """Why the large request itself has failed."""
 
 
 # --- the others: a process of its own, so that its answers do not wait for this one ----------------------
@@ -144,10 +152,14 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     others.start()
     ours.recv()
     term = term_of(cluster)
+    long, longer = count_long_turns(urls)
     take_peak_mib(cluster)
     began = time.monotonic()
     try:
-        yield
+        try:
+            yield
+        except (HarnessError, OSError, KeyError) as error:  # KeyError: a header is missing
+            step.error = repr(error)
         step.took_s = round(time.monotonic() - began, 3)
         time.sleep(_AFTER_S)
     finally:
@@ -157,12 +169,26 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     step.slowest_ms = {kind: round(seconds * 1e3) for kind, seconds in slowest.items()}
     step.peak_mib = take_peak_mib(cluster)
     step.elections = term_of(cluster) - term
+    long_now, longer_now = count_long_turns(urls)
+    step.long_turns, step.longer_turns = long_now - long, longer_now - longer
     steps.append(step)
     say(f"  {step}")
 
 
 def take_peak_mib(cluster: ManyKvnode) -> int:
     return round(max(each.take_peak_kib() for each in cluster.processes) / 1024)
+
+
+def count_long_turns(urls: Sequence[str]) -> tuple[int, int]:
+    """Return how many turns of work have taken more than 10 ms so far, and how many more than 25."""
+    text = "".join(call("GET", f"{url}/metrics", timeout_s=_READY_S).decode() for url in urls)
+
+    def count(bound: str) -> int:
+        labels = f'cause="(?:work|garbage collection)",le="{re.escape(bound)}"'
+        found = re.findall(rf"kvnode_loop_turn_long_seconds_bucket{{{labels}}} (\S+)", text)
+        return round(sum(map(float, found)))
+
+    return count("+Inf"), count("+Inf") - count("0.025")
 
 
 def term_of(cluster: ManyKvnode) -> int:
@@ -290,9 +316,11 @@ def list_all(port: int, prefix: str) -> None:
 async def steadily(port: int, per_second: int, path: str, value_bytes: int) -> None:
     """Write other values to a hundred keys in turn, each after the answer before."""
     client, rng, began = await Client(port).open(), Random(0), time.monotonic()
-    for number in range(per_second * _STEADY_S):
+    number = 0
+    while time.monotonic() < began + _STEADY_S:
         await client.ask("PUT", f"{path}{number % 100}", rng.randbytes(value_bytes))
-        await asyncio.sleep(began + (number + 1) / per_second - time.monotonic())
+        number += 1
+        await asyncio.sleep(began + number / per_second - time.monotonic())
     client.close()
 
 
@@ -398,9 +426,10 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
     with observed(cluster, "write all keys", steps):
         load(port, transactions(keys, size, _HISTORY), "Results", timeout_s=_TIMEOUT_S)
     until_calm(cluster)
-    with observed(cluster, "put and get scattered keys", steps):
-        for number, (method, proof) in enumerate(_PROOFS.items()):
-            load(port, single(method, keys, size, number), proof, timeout_s=_TIMEOUT_S)
+    with observed(cluster, f"{_CROWD:,} clients get and put scattered keys", steps):
+        for number, (method, proof) in enumerate(reversed(_PROOFS.items())):
+            requests = single(method, keys, size, number)
+            load(port, requests, proof, connections=_CROWD, timeout_s=_TIMEOUT_S)
     until_calm(cluster)
     with running(LargeKvnode, options.data_dir) as few:
         load(leader_port(few), transactions(_FEW, size, _HISTORY), "Results", timeout_s=_TIMEOUT_S)
@@ -456,18 +485,18 @@ def show(found: Sequence[dict[str, Any]]) -> str:
     lines += [
         "",
         "| keys | during | took s | slowest health ms | write ms | read ms | sync ms | most MiB | failed "
-        "| elections |",
-        "|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|",
+        "| elections | turns over 10 ms | over 25 ms |",
+        "|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for each in found:
         for step in each["steps"]:
             slowest = " | ".join(
                 str(step["slowest_ms"].get(kind, "-")) for kind in ("live", "write", "read", "sync")
             )
-            lines.append(
-                f"| {each['keys']:,} | {step['name']} | {step['took_s']} | {slowest} "
-                f"| {step['peak_mib']} | {step['failed']} | {step['elections']} |"
-            )
+            took = f"failed after {step['took_s']}" if step["error"] else step["took_s"]
+            names = ("peak_mib", "failed", "elections", "long_turns", "longer_turns")
+            counts = " | ".join(str(step[name]) for name in names)
+            lines.append(f"| {each['keys']:,} | {step['name']} | {took} | {slowest} | {counts} |")
     return "\n".join(lines)
 
 
@@ -499,7 +528,7 @@ def main(argv: Sequence[str]) -> int:
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(found, indent=2))
     print(show(found))
-    return 0
+    return int(any(step["error"] for each in found for step in each["steps"]))
 
 
 if __name__ == "__main__":

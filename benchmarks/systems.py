@@ -223,7 +223,7 @@ class Kvnode(Cluster):
             *(f"--node-name=kvnode-{node}", f"--data-dir={self.data(node)}"),
             *("--bind=127.0.0.1", f"--http-port={self.http_ports[node]}"),
             *(f"--peer-port={self.peer_ports[node]}", f"--bootstrap-expect={NODES}"),
-            f"--read-mode={'lease' if self.by_lease else 'quorum'}",
+            *(["--read-mode=lease"] if self.by_lease else []),
             *joins,
         ]
 
