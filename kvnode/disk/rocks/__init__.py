@@ -12,6 +12,7 @@ RocksDB does not notice every loss, and these are found here when an engine is o
 ``lock`` opens an engine also where the file system has no locks; ``batches`` adds large batches in steps,
 and very large ones become a ``table``, after ``sorting``.
 ``recent`` keeps single keys in memory, as far as ``memory`` finds some to spare.
+``gaps`` lets scans jump over deleted rows.
 ``priority`` lets compaction and long jobs give way to requests.
 """
 

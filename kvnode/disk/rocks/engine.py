@@ -27,6 +27,7 @@ from functools import partial
 from itertools import islice
 from operator import itemgetter
 from pathlib import Path
+from time import perf_counter
 from typing import Any, Final
 
 from rocksdict import (
@@ -43,6 +44,7 @@ from rocksdict import (
 
 from kvnode.config import Config
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
+from kvnode.disk.rocks.gaps import Gaps
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import OWN, Milestones
@@ -251,6 +253,7 @@ class RocksEngine:
     __slots__ = (
         "_closed",
         "_db",
+        "_gaps",
         "_milestones",
         "_on_close",
         "_on_corrupt",
@@ -286,6 +289,7 @@ class RocksEngine:
         self._tables = 0
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
+        self._gaps = Gaps()
         self._recent = RecentRows(spare_bytes(config.recent_keys_bytes))
         try:
             if not create:
@@ -332,6 +336,9 @@ class RocksEngine:
         """Yield ``[start, stop)``, see ``Engine``."""
         if stop is None:
             stop = OWN
+        batches = self._gaps.batches
+        if not reverse:
+            start = self._gaps.skip(start)
         if start >= stop:
             return _empty()
         try:
@@ -339,9 +346,17 @@ class RocksEngine:
             # Else the step behind the last row would walk over deleted rows to the next live one.
             options.set_iterate_upper_bound(stop)
             iterator = self._db.iter(options)
+            began = perf_counter()
+            _seek(iterator, start, stop, reverse=reverse)
+            if not reverse:
+                took_s = perf_counter() - began
+                iterator.status()  # an unreadable block is no gap
+                self._gaps.found(
+                    start, iterator.key() if iterator.valid() else stop, took_s, batches
+                )
         except Exception as error:
             raise self.failed(error, "the state engine could not be scanned") from error
-        return self.walk(iterator, start, stop, reverse=reverse)
+        return _rows(iterator, start, stop, self.failed, reverse=reverse)
 
     def walk(self, iterator: Any, start: bytes, stop: bytes, *, reverse: bool) -> Rows:
         """Yield ``[start, stop)`` as an iterator sees it."""
@@ -357,7 +372,7 @@ class RocksEngine:
             writes = WriteBatch(raw_mode=True)
             # In order RocksDB finds their places sooner; of equal keys the later one stays behind.
             self._commit(writes, add_rows(writes, sorted(batch, key=_KEY)))
-            self._recent.update(batch)
+            self._follow(batch)
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error
 
@@ -365,6 +380,10 @@ class RocksEngine:
         self._milestones.mark(writes, size)
         self.writes += 1
         self._db.write(writes)
+
+    def _follow(self, batch: Collection[Write]) -> None:
+        self._gaps.update(batch)
+        self._recent.update(batch)
 
     def note_empty(self, start: bytes, stop: bytes) -> None:
         """Lay one mark over the deleted rows of a range: else each scan there walks over all of them until
@@ -393,7 +412,7 @@ class RocksEngine:
                 yield
             if 0 < size < TABLE_BYTES:
                 self._commit(writes, size)
-                self._recent.update(batch)
+                self._follow(batch)
             else:
                 del writes
                 yield from self._write_table(batch)
@@ -429,6 +448,7 @@ class RocksEngine:
             options.set_move_files(True)
             self.writes += 1
             self._db.ingest_external_file([str(each.path) for each in (*below, table)], options)
+            self._gaps.forget()
             self._recent.forget()
             self._milestones.took_table()
 

@@ -1,0 +1,80 @@
+"""A scan walks over deleted rows once, and misses no row that is written there afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvnode.config import Config
+from kvnode.disk.rocks import RocksEngine, gaps
+from kvnode.disk.rocks.gaps import GAPS_MAX, Gaps
+from kvnode.store.steps import finish
+
+
+@pytest.fixture(autouse=True)
+def every_scan_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gaps, "SLOW_S", 0.0)
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[RocksEngine]:
+    with closing(RocksEngine(tmp_path / "engine", Config(), create=True)) as opened:
+        yield opened
+
+
+def test_a_queue_is_read_from_where_it_began_the_last_time(engine: RocksEngine) -> None:
+    keys = [b"kq/%03d" % number for number in range(100)]
+    engine.write([(key, b"") for key in keys])
+    for at in range(10, 100, 10):
+        engine.write([(key, None) for key in keys[at - 10 : at]] + [(b"kq/z%d" % at, b"")])
+        with closing(engine.scan(b"kq/", b"kq0")) as rows:
+            assert next(rows) == (keys[at], b"")
+        assert engine._gaps.skip(b"kq/") == keys[at]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_scans_find_what_was_written_in_whatever_way(engine: RocksEngine, seed: int) -> None:
+    rng, held = Random(seed), {}
+
+    def key() -> bytes:
+        return rng.choice((b"c", b"d", b"k")) + rng.choice((b"", b"%02d" % rng.randrange(30)))
+
+    for _ in range(150):
+        batch = {key(): rng.choice((None, None, None, b"v")) for _ in range(4)}
+        way = rng.randrange(20)
+        if way == 0:
+            with closing(finish(engine.preparing(batch.items()))) as table:
+                finish(engine.writing([], table))
+        elif way < 5:
+            finish(engine.writing(batch.items()))
+        else:
+            engine.write(list(batch.items()))
+        held |= batch
+        for _ in range(5):
+            start, stop = key(), rng.choice((key(), None))
+            expected = [
+                (raw, value)
+                for raw, value in sorted(held.items())
+                if value is not None and start <= raw < (stop or b"z")
+            ]
+            assert list(engine.scan(start, stop)) == expected
+            assert list(engine.scan(start, stop, reverse=True)) == expected[::-1]
+
+
+def test_what_another_thread_found_before_a_write_is_not_kept() -> None:
+    known = Gaps()
+    batches = known.batches
+    known.update([(b"k5", b"")])
+    known.found(b"k1", b"k9", 1.0, batches)
+    assert known.skip(b"k1") == b"k1"
+
+
+def test_only_the_newest_are_kept() -> None:
+    known = Gaps()
+    for number in range(GAPS_MAX + 1):
+        known.found(b"k%da" % number, b"k%dz" % number, 1.0, known.batches)
+    assert (known.skip(b"k0b"), known.skip(b"k1b")) == (b"k0b", b"k1z")
