@@ -1,10 +1,13 @@
-"""Requests with long bodies share the turns of the loop with everybody else."""
+"""Long work shares the turns of the loop with everybody else."""
 
 from __future__ import annotations
 
 import asyncio
 
-from kvnode.turns import Share
+import pytest
+
+from kvnode.turns import Backlog, Share
+from tests.loops import Loop
 
 
 async def begin(count: int, turn_s: float) -> list[tuple[int, int]]:
@@ -38,13 +41,65 @@ async def test_many_begin_in_one_turn_while_there_is_time() -> None:
     assert len({turn for _, turn in await begin(20, 60.0)}) == 1
 
 
-async def test_some_begin_however_late_it_is_and_learn_what_is_left() -> None:
-    now = 0.0
-    share = Share(3.0, at_least=3, clock=lambda: now)
+def test_some_begin_however_late_it_is_and_learn_what_is_left() -> None:
+    loop = Loop()
+    share = Share(3.0, loop, at_least=3)
     for _turn in range(2):
         left = []
         while share.has_time():
             left.append(share.left_s())
-            now += 2.0
+            loop.now += 2.0
         assert left == [3.0, 1.0, -1.0]
-        await asyncio.sleep(0)
+        loop.turn()
+
+
+def use_up(share: Share, loop: Loop) -> float:
+    """Work for as long as a share allows; return for how long."""
+    began = loop.now
+    while share.has_time():
+        loop.now += 0.25
+    return loop.now - began
+
+
+def test_the_shares_of_one_loop_do_not_add_up_and_none_goes_without() -> None:
+    loop, other = Loop(), Loop()
+    shares = [Share(turn_s, loop) for turn_s in (3.0, 4.0, 3.0, 3.0)]
+    for _turn in range(2):
+        assert [use_up(share, loop) for share in shares] == [3.0, 1.0, 0.5, 0.5]
+        loop.turn()
+    assert use_up(Share(3.0, other), other) == 3.0
+
+
+def test_a_backlog_does_one_share_in_a_turn_and_keeps_its_order() -> None:
+    loop, done = Loop(), []
+
+    def work(name: str):
+        for _ in range(4):
+            yield
+            loop.now += 1.0
+            done.append(name)
+
+    backlog = Backlog(3.0, loop)
+    backlog.begin(work("a"))
+    backlog.begin(work("b"))
+    for expected in ("aaa", "aaaabb", "aaaabbbb"):
+        assert "".join(done) == expected
+        loop.turn()
+    assert not loop.due
+
+
+def test_short_work_passes_and_work_that_fails_takes_no_other_with_it() -> None:
+    loop, done = Loop(), []
+
+    def work(slices: int, divisor: int):
+        yield from [None] * slices
+        done.append(6 // divisor)
+
+    backlog = Backlog(0.0, loop)
+    for slices, divisor in ((2, 0), (1, 2), (0, 3)):
+        backlog.begin(work(slices, divisor))
+    assert done == [2]
+    with pytest.raises(ZeroDivisionError):
+        loop.turn()
+    loop.turn()
+    assert done == [2, 3]

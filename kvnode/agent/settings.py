@@ -7,6 +7,7 @@ import socket
 from dataclasses import replace
 
 from kvnode.addresses import Address, listen_hosts, parse_address
+from kvnode.agent.disk_space import reserve_bytes
 from kvnode.config import Config, SettingError
 from kvnode.config.interfaces import outgoing_address
 from kvnode.discovery import Discovery, DiscoverySettings
@@ -42,8 +43,8 @@ def fit_to_volume(config: Config) -> Config:
         # For a moment there may be twice as much, and while it is rewritten the engine holds old
         # and new tables at a time.
         history_bytes_max=min(config.history_bytes_max, volume // 32),
-        # The engine's own log preallocates more than one write buffer.
-        write_buffer_bytes=min(config.write_buffer_bytes, volume // 8),
+        # A compaction writes up to a dozen buffers before it removes any: they must fit into the reserve.
+        write_buffer_bytes=min(config.write_buffer_bytes, reserve_bytes(volume) // 16),
     )
 
 

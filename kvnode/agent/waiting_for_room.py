@@ -54,7 +54,7 @@ async def wait_for_room(data_dir: str, report: Callable[[str], None], stop: asyn
     if not os.environ.pop(_WAITS, ""):
         return
     free, reserve = _look(data_dir)
-    # When it opens, RocksDB writes a whole buffer: up to an eighth of a small volume.
+    # When it opens, RocksDB writes its buffers out, and may compact.
     needed = reserve // 2
     _LOG.warning("waiting_for_room", free_bytes=free, needed_bytes=needed)
     while free < needed and not stop.is_set():

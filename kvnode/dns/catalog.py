@@ -113,7 +113,9 @@ class Catalog:
         """What goes on in later turns, in order."""
         self._turn: asyncio.Handle | None = None
         """The next one for it."""
-        self._share = Share(_TURN_S, at_least=_BEGUN_MIN, clock=clock)
+        self._share = Share(_TURN_S, at_least=_BEGUN_MIN)
+        self._later = Share(_TURN_S)
+        """For what goes on."""
         self._store: Store | None = None
         self._moment: Moment | None = None
         self._version = -1
@@ -182,7 +184,7 @@ class Catalog:
         work = self._under_way.pop(question)
         is_done = True
         try:
-            is_done = work.advance(self._clock, _TURN_S)
+            is_done = work.advance(self._clock, self._later.left_s())
             if is_done:
                 self._keep(question, work, work.took_s)
         except KvnodeError:

@@ -81,6 +81,7 @@ class Lists:
         self._waiting: dict[tuple[str, Question], _Waiting] = {}
         """Long lists that have no place yet, in order, by who sees them."""
         self._share = Share(settings.list_turn_s, self._loop)
+        self._handing_out = Share(settings.list_turn_s, self._loop)
         self._late: deque[_Waiting] = deque()
         """Lists, long or short, that came when the share of a turn was used up."""
 
@@ -153,14 +154,14 @@ class Lists:
             self._deliver(job)
         elif self._has_place():
             self._active[job] = None
-            self._loop.call_soon(self._go_on, job)
+            self._loop.call_soon(self._go_on, job, Share(self._settings.list_turn_s, self._loop))
         else:
             job.close()
             self._waiting[job.at.viewer, job.wanted] = (find, job.wanted, job.dones)
 
-    def _go_on(self, job: _Job) -> None:
-        if not job.advance(self._settings.list_turn_s):
-            self._loop.call_soon(self._go_on, job)
+    def _go_on(self, job: _Job, share: Share) -> None:
+        if not job.advance(share.left_s()):
+            self._loop.call_soon(self._go_on, job, share)
             return
         if self._waiting and not self._is_any_due():
             self._loop.call_soon(self._begin_due)
@@ -175,11 +176,10 @@ class Lists:
         self._hand_out(deque(job.dones), listed, error)
 
     def _hand_out(self, dones: deque[Done], listed: Listed | None, error: Exception | None) -> None:
-        stop = perf_counter() + self._settings.list_turn_s
         try:
             while dones:
                 dones.popleft()(listed, error)
-                if perf_counter() >= stop:
+                if dones and self._handing_out.left_s() <= 0:
                     break
         finally:
             if dones:

@@ -35,7 +35,7 @@ from kvnode.store.commands import Command
 from kvnode.store.results import Refused, TxnOutcome
 from kvnode.store.steps import Steps
 from kvnode.store.store import Store
-from kvnode.turns import Share
+from kvnode.turns import Backlog
 
 
 def read_head(index: int, view: ReadView, options: Options, more: bytes = b"") -> bytes:
@@ -61,7 +61,7 @@ class Runner:
         self._settings = settings
         self._access = access
         """None: everybody may do everything."""
-        self._share = Share(settings.list_turn_s)
+        self._long_answers = Backlog(settings.list_turn_s)
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
         """Call a route's handler, do what it asks for, and wait for the answer.
@@ -344,24 +344,21 @@ class Runner:
             else:
                 answer = operation.answer(value)
                 if not isinstance(answer, Response):
-                    asyncio.get_running_loop().call_soon(self._go_on, answer, operation.v1, respond)
+                    self._long_answers.begin(_answering(answer, operation.v1, respond))
                     return
                 response = answer
         except Exception as problem:  # noqa: BLE001
             response = errors.refuse(problem, v1=operation.v1, write=writes)
         respond(response)
 
-    def _go_on(self, answer: Steps[Response], v1: bool, respond: Respond) -> None:
-        """Take this turn's steps of the long answer to a write."""
-        try:
-            while self._share.has_time():
-                next(answer)
-        except StopIteration as end:
-            respond(end.value)
-        except Exception as problem:  # noqa: BLE001
-            respond(errors.refuse(problem, v1=v1, write=True))
-        else:
-            asyncio.get_running_loop().call_soon(self._go_on, answer, v1, respond)
+
+def _answering(answer: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:
+    """Build the long answer to a write."""
+    try:
+        response = yield from answer
+    except Exception as problem:  # noqa: BLE001
+        response = errors.refuse(problem, v1=v1, write=True)
+    respond(response)
 
 
 def _is_stale(options: Options) -> bool:

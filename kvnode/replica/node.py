@@ -16,7 +16,9 @@ from kvnode.ports import IdentityStore, Journal, Scheduler, Transport, Worker
 from kvnode.raft import RawNode
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.store.steps import TURN_S, Job, Steps, take_share
 from kvnode.store.store import Store
+from kvnode.turns import Share
 
 _LEADER: Final = Role.LEADER
 """Asked for at each request and each turn: spares compiled code two look-ups."""
@@ -59,6 +61,7 @@ class Node(ABC):
         self.is_volume_full = False
         """Whether there is no room for entries of any kind (RC-70). Set by the agent."""
         self._turn_due = False
+        self._share = Share(TURN_S, scheduler)
 
     @abstractmethod
     def _turn(self) -> None:
@@ -77,6 +80,10 @@ class Node(ABC):
         if not self._turn_due and not self.stopped:
             self._turn_due = True
             self.scheduler.call_soon(self._turn)
+
+    def work_on(self, work: Steps[Any]) -> Job | None:
+        """Take this turn's share of work on the store, see ``steps.take_share``."""
+        return take_share(work, self.settings.apply_steps_max, self._share.has_time)
 
     @abstractmethod
     def go_on(self) -> None:

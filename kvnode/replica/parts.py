@@ -69,7 +69,6 @@ from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.scaling import Scaling
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.replica.node import Node
-from kvnode.replica.requests.backlog import Backlog
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder, serve_writes
 from kvnode.replica.requests.intake import Intake
@@ -98,6 +97,7 @@ from kvnode.store.changes import (
 )
 from kvnode.store.engine import EngineFactory
 from kvnode.store.records import Session
+from kvnode.turns import Backlog
 
 FIRST_CAMPAIGN_TICKS = 4
 VOLUME_FULL = "the volume is full: the log takes no entries until there is room"
@@ -242,7 +242,7 @@ class Parts(Node):
             self.wake,
             self.upgrade.refusal,
             self.deletions.is_large,
-            Backlog(scheduler).begin,
+            Backlog(0.0, scheduler).begin,
         )
         self.dispatcher = Dispatcher(
             self,

@@ -38,6 +38,8 @@ class ReplicaSettings(Config):
     """Pause before a follower whose snapshot stream failed gets another one."""
     apply_steps_max: int = 200
     """Steps of applying entries, some microseconds each, in one turn of the event loop."""
+    reads_turn_s: float = 0.003
+    """For so long reads are answered in one turn: thousands may wait, and each key may be on the disk."""
     prepared_keys_min: int = 1000
     """A deletion of fewer keys holds others up for some 20 ms at most: it is not prepared."""
     unprepared_bytes_max: int = 16 * 1024 * 1024

@@ -18,6 +18,10 @@ UNSTORABLE: Final = (StructError, TypeError, ValueError)
 """What a command raises whose fields cannot be stored."""
 
 
+SHORT_AT_ONCE: Final = 4
+"""Entries in one step. Each takes some microseconds, or some hundred if its key has to come from the disk."""
+
+
 def apply_entries(
     batch: Batch,
     entries: Sequence[tuple[int, Command | None]],
@@ -26,7 +30,7 @@ def apply_entries(
     digests: list[int],
     rows_max: int,
 ) -> Steps[Result] | None:
-    """Apply the entries that have no result yet, up to one that takes several steps.
+    """Apply a few of the entries that have no result yet, up to one that takes several steps.
 
     Args:
         batch: Takes the changes.
@@ -37,13 +41,13 @@ def apply_entries(
         rows_max: No further one is begun once the batch has written more rows.
 
     Returns:
-        The steps of that one; None: all are applied, or enough.
+        The steps of that one; None: there was none.
 
     Raises:
         InvariantBroken: See ``Store.apply_batch``.
     """
     kept = len(digests)
-    for position in range(len(results), len(entries)):
+    for position in range(len(results), min(len(entries), len(results) + SHORT_AT_ONCE)):
         if len(batch.overlay) > rows_max:
             break
         index, command = entries[position]

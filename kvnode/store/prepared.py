@@ -33,7 +33,7 @@ from kvnode.store.records import DIGEST_MASK, HELD, KV, MARK_BYTES, SERVICES, Me
 from kvnode.store.registry import Deregister
 from kvnode.store.registry_records import fold
 from kvnode.store.results import Result
-from kvnode.store.steps import FREED, Steps, finish, free
+from kvnode.store.steps import Steps, finish, free
 from kvnode.store.txn import Txn, Verb
 
 CHANGED_MAX: Final = 1000
@@ -323,7 +323,7 @@ class PreparedCommand(PreparedEntry):
     def free(self) -> Steps[None]:
         """Free also what was read, and what listeners were told."""
         yield from super().free()
-        yield from _emptied(self._written.changes)
+        yield from free(self._written.changes)
         yield from self._read.free()
 
 
@@ -385,17 +385,9 @@ class _Read:
 
     def free(self) -> Steps[None]:
         """Forget what was read, in steps."""
-        yield from _emptied(self._rows)
+        yield from free(self._rows)
         for ranges in self._ranges.values():
-            yield from _emptied(ranges)
-
-
-def _emptied(items: list[Any] | set[Any]) -> Steps[None]:
-    """Do as ``steps.free``."""
-    while items:
-        for _ in range(min(FREED, len(items))):
-            items.pop()
-        yield
+            yield from free(ranges)
 
 
 def _history_bytes(raw: bytes, old: bytes) -> int:

@@ -19,28 +19,24 @@ Steps = Generator[Any, None, T]
 
 TURN_S: Final = 0.004
 """Time for such work in one turn: a step may cost a hundred times as much as another."""
-STEPS: Final = 10
+STEPS: Final = 4
 """Between two looks at the clock."""
 FREED: Final = 50
 """Rows that are freed in one step."""
 
 
-def take_share(work: Steps[Any], steps_max: int, time: Callable[[], float]) -> Job | None:
+def take_share(work: Steps[Any], steps_max: int, has_time: Callable[[], bool]) -> Job | None:
     """Do as much of some work as one turn has time for; return a job at which it has stopped.
 
     Raises:
         StopIteration: It is done.
     """
-    until = 0.0
     for step in range(1, steps_max + 1):
         job: Job | None = next(work)
         if job is not None:
             return job
-        if step % STEPS == 0:  # most turns end before: they need no clock
-            now = time()
-            until = until or now + TURN_S
-            if now >= until:
-                break
+        if step % STEPS == 0 and not has_time():  # most turns end before: they need no clock
+            break
     return None
 
 
@@ -56,11 +52,12 @@ def finish(steps: Steps[T]) -> T:
             job()
 
 
-def free(rows: dict[bytes, bytes | None]) -> Steps[None]:
-    """Empty a dictionary that nobody needs any more: to drop a large one would be one long step, some 80 ns a
+def free(rows: dict[Any, Any] | list[Any] | set[Any]) -> Steps[None]:
+    """Empty a collection that nobody needs any more: to drop a large one would be one long step, some 80 ns a
     row.
     """
+    drop: Callable[[], object] = rows.popitem if isinstance(rows, dict) else rows.pop
     while rows:
         for _ in range(min(FREED, len(rows))):
-            rows.popitem()
+            drop()
         yield

@@ -189,7 +189,7 @@ class Store:
         if not entries:
             return []
         meta = self._meta
-        last = meta.applied_index or entries[0][0] - 1
+        first = meta.applied_index + 1 if meta.applied_index else entries[0][0]
         batch = Batch(self.engine, meta)
         prepared = self._prepared
         if prepared is not None and prepared.at == entries[0][0] and len(entries) == 1:
@@ -197,7 +197,12 @@ class Store:
         self._ring_last = entries[-1][0]
         results: list[Result] = []
         digests = self._ring
-        while steps := apply_entries(batch, entries, last + 1, results, digests, rows_max):
+        while len(results) < len(entries) and len(batch.overlay) <= rows_max:
+            if results:
+                yield
+            steps = apply_entries(batch, entries, first + len(results), results, digests, rows_max)
+            if steps is None:
+                continue
             last, command = entries[len(results)]
             assert command is not None, "it takes steps"
             try:

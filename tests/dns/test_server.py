@@ -391,8 +391,9 @@ async def test_no_turn_fetches_all_instances(monkeypatch: pytest.MonkeyPatch) ->
     assert counted.most <= ROWS_MAX < counted.all
 
 
-async def test_the_questions_of_a_turn_share_its_time() -> None:
+async def test_the_questions_of_a_turn_share_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
     now, begun, ends = 0.0, 0, []
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
 
     def steps() -> Steps[None]:
         nonlocal now, begun

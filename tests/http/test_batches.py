@@ -16,19 +16,8 @@ from kvnode.http.connections.fast import Connection
 from kvnode.http.messages import Response
 from tests.conformance.wire import Wire, read_answer
 from tests.http.conftest import Node, Start
+from tests.loops import Loop
 from tests.replica.harness import patches_classes
-
-
-class Loop:
-    """Calls what is due when it is told to."""
-
-    def __init__(self) -> None:
-        self.due = []
-
-    def turn(self) -> None:
-        due, self.due = self.due, []
-        for call in due:
-            call()
 
 
 def ignore() -> None:
@@ -37,7 +26,7 @@ def ignore() -> None:
 
 def test_steps_wait_for_the_next_turn_and_keep_their_order() -> None:
     loop, done = Loop(), []
-    batches = Batches(loop.due.append)
+    batches = Batches(loop)
     for number in range(5):
         batches.add(partial(done.append, number), ignore)
     assert (done, len(loop.due)) == ([], 1)
@@ -48,7 +37,7 @@ def test_steps_wait_for_the_next_turn_and_keep_their_order() -> None:
 
 def test_what_a_step_adds_is_done_in_the_turn_after() -> None:
     loop = Loop()
-    batches = Batches(lambda call: loop.due.append(call))
+    batches = Batches(loop)
     done = []
     batches.add(lambda: batches.add(partial(done.append, 1), ignore), ignore)
     loop.turn()
@@ -60,7 +49,7 @@ def test_what_a_step_adds_is_done_in_the_turn_after() -> None:
 
 def test_a_step_that_fails_costs_its_connection_and_no_other() -> None:
     loop, done, cut = Loop(), [], []
-    batches = Batches(lambda call: loop.due.append(call))
+    batches = Batches(loop)
     steps = (partial(done.append, 1), lambda: 1 // 0, partial(done.append, 2))
     for number, step in enumerate(steps):
         batches.add(step, partial(cut.append, number))
@@ -73,7 +62,7 @@ def test_a_step_that_fails_costs_its_connection_and_no_other() -> None:
 
 def test_a_turn_ends_before_it_is_long() -> None:
     loop, done = Loop(), []
-    batches = Batches(lambda call: loop.due.append(call))
+    batches = Batches(loop)
     for number in range(STEPS_MAX + 1):
         batches.add(partial(done.append, number), ignore)
     loop.turn()
@@ -81,6 +70,18 @@ def test_a_turn_ends_before_it_is_long() -> None:
     loop.turn()
     assert done == list(range(STEPS_MAX + 1))
     assert not loop.due
+
+
+def test_fewer_are_done_in_a_turn_if_they_are_slow() -> None:
+    loop = Loop()
+    batches = Batches(loop)
+    for _ in range(100):
+        batches.add(lambda: setattr(loop, "now", loop.now + 0.0002), ignore)
+    loop.turn()
+    assert 0.003 < loop.now < 0.01
+    while loop.due:
+        loop.turn()
+    assert loop.now == pytest.approx(0.02)
 
 
 async def test_many_clients_at_once_get_their_own_answers(start: Start) -> None:

@@ -40,7 +40,7 @@ async def test_a_long_answer_is_made_in_turns_and_sent_once() -> None:
     response = Response(200)
     sent, turns = await write(lambda: response)
     assert sent == [response]
-    assert len(set(turns)) == 5
+    assert turns == [0, 0, 1, 2, 3]
 
 
 async def test_a_long_answer_that_fails_is_an_error() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import msgpack
@@ -11,12 +10,11 @@ import pytest
 
 from kvnode.errors import RemoteProtocolError
 from kvnode.replica import codec
-from kvnode.replica.requests.backlog import Backlog
 from kvnode.store.kv import KvSet
 from kvnode.store.records import KVPair
 from kvnode.store.registry_records import AnyRecord, Node
 from kvnode.store.results import Result, TxnOutcome, TxnRecord
-from kvnode.store.steps import Steps, finish
+from kvnode.store.steps import finish
 from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Cluster
 
@@ -89,24 +87,3 @@ def test_slices_make_the_same_bytes(count: int, records: tuple[TxnRecord, ...]) 
 def test_a_mistake_behind_the_first_slice_is_found(data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
         codec.decode_result((data, 7, 0))
-
-
-def test_short_work_passes_and_work_that_fails_takes_no_other_with_it() -> None:
-    due: list[Callable[[], None]] = []
-    done: list[int] = []
-
-    class Loop:
-        call_soon = due.append
-
-    def work(slices: int, divisor: int) -> Steps[None]:
-        yield from [None] * slices
-        done.append(6 // divisor)
-
-    backlog = Backlog(Loop())  # type: ignore[arg-type]
-    for slices, divisor in ((1, 0), (1, 2), (0, 3)):
-        backlog.begin(work(slices, divisor))
-    assert done == [2]
-    with pytest.raises(ZeroDivisionError):
-        due.pop()()
-    due.pop()()
-    assert (done, due) == ([2, 3], [])

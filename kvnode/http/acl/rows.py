@@ -12,7 +12,6 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from itertools import chain, islice
-from time import perf_counter
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.acl.directory import each_logged_in, find_all
@@ -40,8 +39,9 @@ from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
-from kvnode.store.steps import Job, Steps, finish, take_share
+from kvnode.store.steps import TURN_S, Job, Steps, finish, take_share
 from kvnode.store.view import View
+from kvnode.turns import Share
 
 V = TypeVar("V")
 D = TypeVar("D", Policy, Role, AuthMethod, BindingRule)
@@ -165,11 +165,11 @@ class AclRows:
 
     async def _in_turns(self, steps: Steps[Change]) -> Change | None:
         """Follow a plan to its end; None: the rows have changed meanwhile, or were replaced."""
-        store = self._replica.store
+        store, share = self._replica.store, Share(TURN_S)
         engine, as_of = store.engine, read_acl_index(store.engine.get)
         while store.engine is engine and read_acl_index(engine.get) == as_of:
             try:
-                take_share(steps, _ROWS_A_TURN, perf_counter)
+                take_share(steps, _ROWS_A_TURN, share.has_time)
             except StopIteration as end:
                 change: Change = end.value
                 await asyncio.sleep(0)  # to propose thousands of rows takes a turn of its own

@@ -90,7 +90,7 @@ class App:
         self._streams = Streams(settings, gate)
         self._uploads = Uploads(settings, gate)
         self._share = Share(settings.list_turn_s)
-        self.endings = Batches(self._loop.call_soon, ENDINGS_MAX)
+        self.endings = Batches(self._loop, ENDINGS_MAX)
         """Thousands of clients may hang up at the same moment."""
         self.closing = False
         """Set while the server closes: every answer then ends its connection."""

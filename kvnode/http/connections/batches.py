@@ -12,10 +12,16 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.ports import Scheduler
+from kvnode.turns import Share
+
 SMALL_BYTES: Final = 4096
 """Longer requests and answers are not kept for a batch: many of them would take much memory."""
 STEPS_MAX: Final = 256
 """In one turn of the loop: they take some milliseconds, and heartbeats and timers have theirs in between."""
+_TURN_S: Final = 0.003
+_UNTIMED: Final = 16
+"""Steps between two looks at the clock."""
 _FEW: Final = 3
 """So many connections are not worth the wait for the next turn of the loop."""
 
@@ -23,11 +29,10 @@ _FEW: Final = 3
 class Batches:
     """Steps of many connections, done one after the other at the next turn of the loop."""
 
-    def __init__(
-        self, call_soon: Callable[[Callable[[], None]], object], steps_max: int = STEPS_MAX
-    ) -> None:
-        """Take the loop's ``call_soon``, and how many steps a turn has time for."""
-        self._call_soon = call_soon
+    def __init__(self, loop: Scheduler, steps_max: int = STEPS_MAX) -> None:
+        """Do so many steps in a turn at most."""
+        self._loop = loop
+        self._share = Share(_TURN_S, loop)
         self._steps_max = steps_max
         self._steps: deque[tuple[Callable[[], None], Callable[[], None]]] = deque()
         self.is_due = False
@@ -47,7 +52,7 @@ class Batches:
         """Let the next turn do what is added until then."""
         if not self.is_due:
             self.is_due = True
-            self._call_soon(self._run)
+            self._loop.call_soon(self._run)
 
     def gathers(self, waiting: int) -> bool:
         """Whether an answer should go with those of others, of which ``waiting`` are in progress."""
@@ -58,7 +63,9 @@ class Batches:
         count = len(steps)
         self.is_worthwhile = count > _FEW
         try:
-            for _ in range(min(count, self._steps_max)):
+            for number in range(min(count, self._steps_max)):
+                if number and not number % _UNTIMED and not self._share.has_time():
+                    break
                 step, abort = steps.popleft()
                 try:
                     step()
@@ -68,4 +75,4 @@ class Batches:
         finally:  # also after a step that failed: it must not take the others with it
             self.is_due = bool(steps)
             if steps:
-                self._call_soon(self._run)
+                self._loop.call_soon(self._run)

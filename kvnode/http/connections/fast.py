@@ -40,6 +40,10 @@ _STARTS: Final = tuple(
     method + b" " + prefix for method in _METHODS for prefix in (kv.V1_PREFIX, kv.OWN_PREFIX)
 )
 _LIVE: Final = b"/health/live"
+_PROBE: Final = b"GET /health"
+"""It waits in no queue."""
+_CROWD: Final = 64
+"""With more requests in progress the next ones wait for a batch: thousands may come in one turn."""
 _START_BYTES: Final = max(map(len, _STARTS))
 _BUFFER_PAUSE_BYTES: Final = 64 * 1024
 """More than this, waiting behind requests in progress, stops the reading."""
@@ -50,7 +54,7 @@ _SWEEP_S = 0.5
 _REFUSED_TIMEOUT_S = 5.0
 """For how long a connection above the bound may take to hear that."""
 _NEVER: Final = float("inf")
-_SPARED: Final = (b"GET /health", b"GET /metrics ")
+_SPARED: Final = (_PROBE, b"GET /metrics ")
 """Who asks whether an overloaded node lives must not be told to come back later."""
 
 
@@ -84,7 +88,7 @@ class Hub:
         self._denies = settings.denies
         self._loop = asyncio.get_running_loop()
         self.time = self._loop.time
-        self.batches = Batches(self._loop.call_soon)
+        self.batches = Batches(self._loop)
         self.polling = Polling(self._loop.call_soon)
         self._node = settings.node_header.encode("latin-1", "replace")
         self._common = b""
@@ -329,11 +333,13 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Take bytes, with those of other connections if many send some."""
-        self.hub.polling.asked()
-        batches = self.hub.batches
-        if batches.is_worthwhile and not self._received and len(data) <= SMALL_BYTES:
+        hub = self.hub
+        hub.polling.asked()
+        is_crowded = hub.batches.is_worthwhile or hub.gate.requests > _CROWD
+        is_probe = data.startswith(_PROBE)
+        if is_crowded and not (self._received or is_probe) and len(data) <= SMALL_BYTES:
             self._received = data
-            batches.add(self._read, self.abort)
+            hub.batches.add(self._read, self.abort)
         else:  # in one piece: what came before may hand the connection over
             data, self._received = self._received + data, b""
             self._take_in(data)
@@ -502,6 +508,7 @@ class Connection(asyncio.Protocol):
     def _tell_live(self, facts: Facts) -> None:
         """Answer the probe here: the way through the full shell takes three more turns of a busy loop."""
         self._open_exchange("GET", "/health/live", 0, is_last=facts.close).respond(health.LIVE)
+        self._send()
 
     def _open_exchange(self, method: str, label: str, size: int, *, is_last: bool) -> Exchange:
         """Count a complete request, and give its answer a place."""

@@ -99,6 +99,7 @@ class Registrar:
         """Register members that nobody has registered, before any request that is waiting: a client of
         a new cluster may make a session at once.
         """
+        self._has_changed = False
         registry = self._node.store.registry()
         for name, members in self._members().items():
             if registry.node(name) is None:
@@ -107,7 +108,6 @@ class Registrar:
     def run(self) -> None:
         """Compare the catalog with the membership, several times a second."""
         if self._has_changed:  # a newcomer is ready in a moment, and its clients register services
-            self._has_changed = False
             self._introduce()
         step_s = self._clock.now - self._round_at
         if step_s < ROUND_S:

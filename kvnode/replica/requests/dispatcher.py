@@ -30,7 +30,9 @@ from kvnode.store.kv import KvDeleteTree
 from kvnode.store.locks import KvLock, KvPut, SessionDestroy
 from kvnode.store.registry import Deregister, Register, UpdateCheck
 from kvnode.store.results import Result
+from kvnode.store.steps import Steps
 from kvnode.store.txn import Txn
+from kvnode.turns import Backlog
 
 _CHECKED: Final = (
     frozenset({KvLock, Txn, KvPut, Idempotent, KvDeleteTree, KvCopy, SessionDestroy, Deregister})
@@ -46,6 +48,8 @@ WAITED_FOR_MAX: Final = 256
 _FEW: Final = 3
 """So many requests do not wait for others."""
 _GATHERING_TURNS_MAX: Final = 4
+_READS_AT_ONCE: Final = 8
+"""Between two looks at the clock."""
 
 
 class _Arrivals:
@@ -110,6 +114,7 @@ class Dispatcher:
         """Told at which index a report on a check was appended."""
         self._writes = _Arrivals(node)
         self._reads = _Arrivals(node)
+        self._answers = Backlog(node.settings.reads_turn_s, node.scheduler)
         self._long: list[tuple[int, int]] = []
         """Where long writes were appended that may not be applied yet, and their weights."""
 
@@ -335,5 +340,12 @@ class Dispatcher:
 
     def answer_reads(self) -> None:
         """Answer the reads for which the store has caught up."""
-        for read in self._pending.take_readable(Index(self._node.store.applied_index)):
+        reads = self._pending.take_readable(Index(self._node.store.applied_index))
+        if reads:
+            self._answers.begin(self._answering(reads))
+
+    def _answering(self, reads: list[ReadRequest]) -> Steps[None]:
+        for number, read in enumerate(reads):
+            if number and not number % _READS_AT_ONCE:
+                yield
             self._pending.finish(read, LINEARIZABLE)

@@ -22,6 +22,8 @@ from kvnode.replica.node import Node
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
 from kvnode.store.commands import Command, adds_data
 from kvnode.store.results import Result
+from kvnode.store.steps import Steps
+from kvnode.turns import Backlog
 
 _DEFAULT: Final = Consistency.DEFAULT
 _STALE: Final = Consistency.STALE
@@ -47,6 +49,7 @@ class Intake:
         self._contact = contact
         self._apply_soon = apply_soon
         self._lease = lease
+        self._stale = Backlog(node.settings.reads_turn_s, node.scheduler)
         self.closing = False
         """The node is about to stop: open requests are finished, new ones refused (RC-57)."""
 
@@ -104,7 +107,7 @@ class Intake:
         node = self._node
         if consistency is _STALE:
             self._apply_soon()  # its turn comes before the answer
-            node.scheduler.call_soon(done, self._stale_view(), None)
+            node.scheduler.call_soon(self._stale.begin, _answering(done, self._stale_view()))
         else:
             deadline = node.scheduler.time() + node.patience_s
             by_lease = consistency is _DEFAULT
@@ -156,3 +159,8 @@ class Intake:
                 self._node.wake()
                 return
         self._node.scheduler.call_soon(request.done, None, error)
+
+
+def _answering(done: Done[ReadView], view: ReadView) -> Steps[None]:
+    yield  # until a turn has time for it
+    done(view, None)

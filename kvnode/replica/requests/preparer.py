@@ -17,7 +17,7 @@ from kvnode.replica.node import Node
 from kvnode.store.commands import Command
 from kvnode.store.kv import KvDeleteTree
 from kvnode.store.prepared import PreparedEntry, extent_of
-from kvnode.store.steps import Job, Steps, take_share
+from kvnode.store.steps import Job, Steps
 
 
 class Preparer:
@@ -117,7 +117,7 @@ class Preparer:
         if prepared.is_ready or prepared is self._at_worker:
             return
         try:
-            job = take_share(prepared.steps, node.settings.apply_steps_max, node.scheduler.time)
+            job = node.work_on(prepared.steps)
         except StopIteration:
             job = None
         if job is not None:
@@ -129,7 +129,7 @@ class Preparer:
         """Take this turn's share of freeing what a large command has left: nobody waits for that."""
         node = self._node
         try:
-            take_share(leftovers[0], node.settings.apply_steps_max, node.scheduler.time)
+            node.work_on(leftovers[0])
         except StopIteration:
             leftovers.popleft()
         node.wake()

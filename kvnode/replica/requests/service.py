@@ -9,8 +9,8 @@ from typing import Any, Final
 from kvnode.errors import KvnodeError, NotLeader, RemoteProtocolError
 from kvnode.ports import Done, Hello
 from kvnode.replica.node import Node
-from kvnode.replica.requests.backlog import Backlog
 from kvnode.store.steps import Steps
+from kvnode.turns import Backlog
 
 Method = Callable[[Hello, Any, Done[Any]], None]
 """Answers a peer's request, now or later, exactly once. Nothing of the payload has been checked. A long
@@ -62,7 +62,7 @@ class Service:
         assert methods.keys() == FOR_ANYBODY | FOR_MEMBERS, "each method says who may ask for it"
         self._node = node
         self._methods = methods
-        self._backlog = Backlog(node.scheduler)
+        self._backlog = Backlog(0.0, node.scheduler)
 
     def handle(
         self,

@@ -30,7 +30,7 @@ from kvnode.store.kv import KvSet
 from kvnode.store.prepared import parts_of
 from kvnode.store.restore import RestoreDrop, RestoreFinish
 from kvnode.store.results import Result
-from kvnode.store.steps import Job, Steps, take_share
+from kvnode.store.steps import Job, Steps
 
 ENTRIES_AT_ONCE: Final = 256
 """Entries that take effect together: applying so many short ones takes a few milliseconds."""
@@ -145,7 +145,7 @@ class Applier:
         if work is None or self._waits_for_worker or self.loading:
             return  # a restore at its end would be a second state that takes the store's place
         try:
-            job = take_share(work, node.settings.apply_steps_max, node.scheduler.time)
+            job = node.work_on(work)
         except StopIteration:
             self._work = None
             return
