@@ -35,7 +35,7 @@ class FileBounds(NamedTuple):
     peers: int
     """Connections accepted on the peer port."""
     handshakes: int
-    """Unfinished TLS handshakes on each of the two ports."""
+    """Connections on each of the two ports that are not counted yet, such as unfinished TLS handshakes."""
 
 
 def file_bounds(limit: int) -> FileBounds:

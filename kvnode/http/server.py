@@ -56,7 +56,7 @@ async def listen(
     """
     listener: PlainListener | TlsListener
     if tls is None:
-        listener = PlainListener(make_protocol)
+        listener = PlainListener(make_protocol, handshakes_max)
     else:
         listener = TlsListener(
             tls,

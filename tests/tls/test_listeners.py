@@ -80,3 +80,31 @@ def test_startup_probes_are_answered_in_both() -> None:
                 assert client.recv(100).startswith(b"HTTP/1.1 200")
     finally:
         probes.close()
+
+
+@pytest.mark.parametrize("waiting_max", [8, 256])
+def test_a_crowd_is_accepted_in_few_turns(waiting_max: int) -> None:
+    """Whoever connects behind it waits for that long. uvloop alone takes a turn for each."""
+    made = []
+
+    async def connect() -> int:
+        listener = PlainListener(lambda: made.append(Echo()) or made[-1], waiting_max)
+        await listener.start("127.0.0.1", 0, 256)
+        clients = [socket.create_connection(("127.0.0.1", listener.port)) for _ in range(200)]
+        turns = 0
+        while len(made) < len(clients):
+            await asyncio.sleep(0)
+            turns += 1
+            assert len(listener._waiting) <= waiting_max
+        listener.close()
+        await listener.wait_closed()
+        for client in clients:
+            client.setblocking(False)
+            client.send(b"x")
+            assert await asyncio.get_running_loop().sock_recv(client, 1) == b"x"
+            client.close()
+        for each in made:
+            each.write.__self__.close()
+        return turns
+
+    assert pytest.importorskip("uvloop").run(connect()) < (20 if waiting_max == 256 else 150)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from aiohttp import web
 from multidict import CIMultiDict
@@ -20,7 +20,7 @@ from kvnode.http import errors
 from kvnode.http.access import secret_of
 from kvnode.http.bodies import Stream, Upload
 from kvnode.http.clients import ClientLimits
-from kvnode.http.connections.batches import Batches
+from kvnode.http.connections.batches import SMALL_BYTES, Batches
 from kvnode.http.connections.heads import (
     LINES_MAX,
     LONG_HEAD,
@@ -53,6 +53,8 @@ _UNLIMITED = (*_SPARED, b"/v1/status/", b"/v1/operator/", b"/v1/session/renew/")
 """What no client's own limit refuses: probes, the operator's way in, and what keeps locks alive."""
 _OPEN = b"/health"
 """Probes of a kubelet show no certificate."""
+PROBE = b"GET " + _OPEN
+"""It waits in no queue."""
 _NO_CERTIFICATE = Response(
     403,
     TEXT_TYPE,
@@ -63,6 +65,10 @@ _LONG_BODY_BYTES = 1024
 may be 30 operations of a transaction."""
 ENDINGS_MAX = 64
 """Connections that are ended in one turn of the loop: each takes 40 µs, with its tasks."""
+ARRIVALS_MAX = 16
+"""Requests that had to wait, and begin in one turn."""
+_REQUEST_S = 0.00015
+"""What a request costs in later turns, in its task."""
 
 GiveBack = Callable[[asyncio.Transport, str, bytes], bool]
 """See ``fast.Hub.take_back``."""
@@ -92,6 +98,9 @@ class App:
         self._share = Share(settings.list_turn_s)
         self.endings = Batches(self._loop, ENDINGS_MAX)
         """Thousands of clients may hang up at the same moment."""
+        self.arrivals = Batches(self._loop, ARRIVALS_MAX)
+        """Or ask."""
+        self._arriving = Share(settings.list_turn_s)
         self.closing = False
         """Set while the server closes: every answer then ends its connection."""
 
@@ -99,6 +108,10 @@ class App:
         """End what would not end by itself."""
         self.closing = True
         self._streams.close()
+
+    def is_crowded(self) -> bool:
+        """Whether a request that comes now has to wait in ``arrivals``."""
+        return self.arrivals.is_due or not self._arriving.has_time(_REQUEST_S)
 
     def build_server(self) -> _Server:
         """Make the protocol factory; ``server()`` is one connection's protocol."""
@@ -325,12 +338,34 @@ class FullConnection(web.RequestHandler):
         """What is in progress may take minutes: a blocking query, or a stream without an end."""
         self._has_asked = False
         """The client has closed its side and gets its answers."""
+        self._received = b""
+        """Bytes that wait for a turn with time."""
         self._head_bytes = 0
         self._head_timer: asyncio.TimerHandle | None = None
         self._given_up: asyncio.TimerHandle | None = None
         """Ends a connection whose last bytes are thrown away."""
 
     def data_received(self, data: bytes) -> None:
+        """Take bytes; a few may have to wait for those of others."""
+        may_wait = 0 < len(data) <= SMALL_BYTES and not (self._received or data.startswith(PROBE))
+        if may_wait and self._app.is_crowded():
+            self._received = data
+            self._app.arrivals.add(self._read, self.cut)
+        else:
+            data, self._received = self._received + data, b""
+            self._take_in(data)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a request has come that waits for those of others."""
+        return bool(self._received)
+
+    def _read(self) -> None:
+        data, self._received = self._received, b""
+        if data and self.transport is not None:
+            self._take_in(data)
+
+    def _take_in(self, data: bytes) -> None:
         """Take bytes; a head may neither take for ever nor grow without a bound.
 
         aiohttp bounds each line and their number, but neither the whole nor the time.
@@ -377,6 +412,10 @@ class FullConnection(web.RequestHandler):
 
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp's lets the transport close
         """Keep the connection until it is its turn to end."""
+        transport = self.transport
+        self._read()
+        if transport is not None and self.transport is None:  # the lean shell has it now
+            return bool(cast("asyncio.Protocol", transport.get_protocol()).eof_received())
         self._app.endings.add(self._hear_no_more, self.cut)
         return True
 

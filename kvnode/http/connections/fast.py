@@ -22,7 +22,7 @@ from kvnode.http import errors, idempotency
 from kvnode.http.access import secret_of
 from kvnode.http.blocking import Parked
 from kvnode.http.clients import ClientLimits, address_of
-from kvnode.http.connections.app import FullConnection
+from kvnode.http.connections.app import PROBE, FullConnection
 from kvnode.http.connections.batches import SMALL_BYTES, Batches
 from kvnode.http.connections.heads import LONG_HEAD, LONG_URL, PART_OF_END, SLOW, Facts, read_block
 from kvnode.http.connections.polling import Polling
@@ -40,8 +40,6 @@ _STARTS: Final = tuple(
     method + b" " + prefix for method in _METHODS for prefix in (kv.V1_PREFIX, kv.OWN_PREFIX)
 )
 _LIVE: Final = b"/health/live"
-_PROBE: Final = b"GET /health"
-"""It waits in no queue."""
 _CROWD: Final = 64
 """With more requests in progress the next ones wait for a batch: thousands may come in one turn."""
 _START_BYTES: Final = max(map(len, _STARTS))
@@ -54,7 +52,7 @@ _SWEEP_S = 0.5
 _REFUSED_TIMEOUT_S = 5.0
 """For how long a connection above the bound may take to hear that."""
 _NEVER: Final = float("inf")
-_SPARED: Final = (_PROBE, b"GET /metrics ")
+_SPARED: Final = (PROBE, b"GET /metrics ")
 """Who asks whether an overloaded node lives must not be told to come back later."""
 
 
@@ -336,7 +334,7 @@ class Connection(asyncio.Protocol):
         hub = self.hub
         hub.polling.asked()
         is_crowded = hub.batches.is_worthwhile or hub.gate.requests > _CROWD
-        is_probe = data.startswith(_PROBE)
+        is_probe = data.startswith(PROBE)
         if is_crowded and not (self._received or is_probe) and len(data) <= SMALL_BYTES:
             self._received = data
             hub.batches.add(self._read, self.abort)
@@ -693,6 +691,7 @@ class Connection(asyncio.Protocol):
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         protocol.data_received(data)
+        hub.batches.is_worthwhile |= protocol.is_waiting  # to hand over thousands takes long too
         if self._eof and not protocol.eof_received():
             transport.close()
 

@@ -24,6 +24,7 @@ from kvnode.raft.types import Index, Term
 from kvnode.store.acl import RULES_CHANGED, without_permit
 from kvnode.store.commands import Command
 from kvnode.store.idempotency import Idempotent
+from kvnode.store.kv import KvSet
 from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.txn import Txn
 
@@ -31,6 +32,8 @@ REQUEST_OVERHEAD: Final = 256
 """Bytes counted per request besides its data."""
 OPERATION_BYTES: Final = 12 * 1024
 """One operation of a transaction takes as long as so many bytes of a value."""
+FEW_OPERATIONS: Final = 8
+"""A transaction with more is a long write, however few bytes it has."""
 
 # Where an open request is. Plain numbers: this is looked at for every request.
 QUEUED: Final = 0
@@ -213,7 +216,7 @@ class PendingRequests:
 
     def is_long(self, request: WriteRequest) -> bool:
         """Whether a write belongs to ``long_writes``."""
-        return len(request.data) > self._long_bytes
+        return len(request.data) > self._long_bytes or _operations(request) > FEW_OPERATIONS
 
     def _queue_of(self, request: WriteRequest) -> deque[WriteRequest]:
         return self.long_writes if self.is_long(request) else self.writes
@@ -393,11 +396,17 @@ class PendingRequests:
 
 def weight_of(request: WriteRequest) -> int:
     """Return how long a write delays those behind it, as a number of bytes that take as long."""
+    return len(request.data) + OPERATION_BYTES * _operations(request)
+
+
+def _operations(request: WriteRequest) -> int:
+    """Return how many a transaction has; 0 for any other write."""
+    if type(request.command) is KvSet:
+        return 0
     command = without_permit(request.command)
     if isinstance(command, Idempotent):
         command = command.command
-    operations = len(command.ops) if isinstance(command, Txn) else 0
-    return len(request.data) + OPERATION_BYTES * operations
+    return len(command.ops) if isinstance(command, Txn) else 0
 
 
 def _is_sent_write(request: Request) -> bool:
