@@ -725,7 +725,7 @@ class Config:
     )
     write_buffer_bytes: int = _storage(
         16 * _MIB,
-        "RocksDB's write buffer; never more than an eighth of the volume.",
+        "RocksDB's write buffer; never more than a 64th of the volume.",
         unit="bytes",
         bounds=(64 * _KIB, 4 * _GIB),
     )

@@ -11,6 +11,7 @@ import subprocess
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
+from random import Random
 
 import aiohttp
 import pytest
@@ -142,3 +143,32 @@ async def test_a_node_that_meets_a_full_volume_unprepared_waits_for_room(tmp_pat
         await made.ready()
         assert victim.process.poll() is None, "it is the same process"
         check_kept(writers, await made.dump(victim, "w/"))
+
+
+@pytest.mark.timeout(300)
+async def test_a_small_volume_has_room_for_each_compaction_up_to_the_last_write(
+    tmp_path: Path,
+) -> None:
+    """Scattered keys, so that each compaction writes much again; and values that cannot be compressed."""
+    rng = Random(0)
+    async with small_volumes(tmp_path) as made:
+        leader = await made.leader()
+        while not any(node.events("volume_nearly_full") for node in made.nodes):
+            for _ in range(50):
+                url = f"{leader.url}/v1/kv/big/{rng.getrandbits(64)}"
+                async with made.session.put(url, data=rng.randbytes(4000)) as answer:
+                    await answer.read()
+
+        async def deleted() -> bool:
+            async with made.session.delete(f"{leader.url}/v1/kv/big/?recurse") as answer:
+                return answer.status == 200
+
+        await made.until(deleted, "the keys are deleted")
+        await made.write(leader, "k", "v")
+        await made.ready()
+        for node in made.nodes:
+            assert node.process is not None
+            assert node.process.poll() is None
+            assert not node.events("volume_full")
+            for log in node.data.glob("state/*/LOG*"):
+                assert "No space left" not in log.read_text()

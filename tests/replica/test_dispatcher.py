@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from kvnode.raft.types import EntryKind
 from kvnode.replica.codec import decode
+from kvnode.replica.facade import Consistency
 from kvnode.store.kv import KvSet
 from kvnode.store.txn import Txn, TxnOp, Verb
-from tests.replica.harness import Cluster, Machine
+from tests.replica.harness import Answers, Cluster, Machine
 
 LARGE = bytes(300)
 
@@ -55,12 +58,15 @@ def test_long_writes_go_on_one_by_one_however_many_short_ones_there_are() -> Non
         assert len(keys(leader)) < 200, "the long ones starve"
 
 
-def test_a_short_write_passes_transactions_of_many_operations() -> None:
+@pytest.mark.parametrize(("operations", "value"), [(64, bytes(100)), (64, b""), (16, b"")])
+def test_a_short_write_passes_transactions_of_many_operations(
+    operations: int, value: bytes
+) -> None:
     """What they cost is not their length: each operation takes its time when they are applied."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
-    ops = tuple([TxnOp(Verb.SET, b"k-%03d" % number, bytes(100)) for number in range(64)])
+    ops = tuple([TxnOp(Verb.SET, b"k-%03d" % number, value) for number in range(operations)])
     transactions = [leader.ask(Txn(ops, 0)) for _ in range(100)]
     cluster.until(lambda: leader.replica.pending.has_proposed)
     short = leader.write(b"short")
@@ -128,3 +134,17 @@ def test_long_writes_that_another_leader_cut_off_take_no_room() -> None:
     answers = leader.write(b"k", LARGE)
     cluster.until(lambda: answers.calls)
     assert answers.error is None
+
+
+@pytest.mark.parametrize("consistency", [Consistency.CONSISTENT, Consistency.STALE])
+def test_reads_that_wait_together_are_answered_as_turns_have_time(consistency: Consistency) -> None:
+    """Each may have to get its key from the disk."""
+    cluster = Cluster(3, reads_turn_s=0.0).found()
+    leader = cluster.led_by(0)
+    cluster.run(0.5)
+    reads, answered = [Answers() for _ in range(200)], [0]
+    for answers in reads:
+        leader.replica.read(consistency, answers)
+    cluster.until(lambda: answered.append(sum(each.calls for each in reads)) or answered[-1] == 200)
+    assert max(after - before for before, after in pairwise(answered)) <= 16
+    assert not any(each.error for each in reads)

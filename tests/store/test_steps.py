@@ -181,3 +181,13 @@ def test_no_scan_compares_all_that_a_batch_has_written() -> None:
     for begin in range(0, 4000, 37):
         found = batch.scan(written[begin], written[begin + 999])
         assert [raw for raw, _ in found] == written[begin : begin + 999]
+
+
+def test_short_entries_take_steps_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each reads the record that it replaces, which may be on the disk."""
+    store, read = Store(MemoryEngine()), []
+    monkeypatch.setattr(MemoryEngine, "get", lambda _engine, raw: read.append(raw))
+    for _ in store.applying([(index, KvSet(b"k%d" % index, b"")) for index in range(1, 101)]):
+        assert len(read) <= 4
+        read.clear()
+    assert store.count() == 100
