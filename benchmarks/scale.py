@@ -94,8 +94,6 @@ class Step:
     elections: int = 0
     long_turns: int = 0
     """In which a node worked for more than 10 ms, of all nodes."""
-    longer_turns: int = 0
-    """The same for 25 ms."""
     error: str = ""
     """Why the large request itself has failed."""
 
@@ -152,7 +150,7 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     others.start()
     ours.recv()
     term = term_of(cluster)
-    long, longer = count_long_turns(urls)
+    long_turns = count_long_turns(urls)
     take_peak_mib(cluster)
     began = time.monotonic()
     try:
@@ -169,8 +167,7 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     step.slowest_ms = {kind: round(seconds * 1e3) for kind, seconds in slowest.items()}
     step.peak_mib = take_peak_mib(cluster)
     step.elections = term_of(cluster) - term
-    long_now, longer_now = count_long_turns(urls)
-    step.long_turns, step.longer_turns = long_now - long, longer_now - longer
+    step.long_turns = count_long_turns(urls) - long_turns
     steps.append(step)
     say(f"  {step}")
 
@@ -179,16 +176,11 @@ def take_peak_mib(cluster: ManyKvnode) -> int:
     return round(max(each.take_peak_kib() for each in cluster.processes) / 1024)
 
 
-def count_long_turns(urls: Sequence[str]) -> tuple[int, int]:
-    """Return how many turns of work have taken more than 10 ms so far, and how many more than 25."""
+def count_long_turns(urls: Sequence[str]) -> int:
+    """Return in how many turns the nodes have worked for more than 10 ms so far; 0.1.0 counts none."""
     text = "".join(call("GET", f"{url}/metrics", timeout_s=_READY_S).decode() for url in urls)
-
-    def count(bound: str) -> int:
-        labels = f'cause="(?:work|garbage collection)",le="{re.escape(bound)}"'
-        found = re.findall(rf"kvnode_loop_turn_long_seconds_bucket{{{labels}}} (\S+)", text)
-        return round(sum(map(float, found)))
-
-    return count("+Inf"), count("+Inf") - count("0.025")
+    pattern = r'kvnode_loop_turn_long_seconds_count\{cause="(?:work|garbage collection)"\} (\S+)'
+    return round(sum(map(float, re.findall(pattern, text))))
 
 
 def term_of(cluster: ManyKvnode) -> int:
@@ -485,8 +477,8 @@ def show(found: Sequence[dict[str, Any]]) -> str:
     lines += [
         "",
         "| keys | during | took s | slowest health ms | write ms | read ms | sync ms | most MiB | failed "
-        "| elections | turns over 10 ms | over 25 ms |",
-        "|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|",
+        "| elections | turns over 10 ms |",
+        "|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for each in found:
         for step in each["steps"]:
@@ -494,7 +486,7 @@ def show(found: Sequence[dict[str, Any]]) -> str:
                 str(step["slowest_ms"].get(kind, "-")) for kind in ("live", "write", "read", "sync")
             )
             took = f"failed after {step['took_s']}" if step["error"] else step["took_s"]
-            names = ("peak_mib", "failed", "elections", "long_turns", "longer_turns")
+            names = ("peak_mib", "failed", "elections", "long_turns")
             counts = " | ".join(str(step[name]) for name in names)
             lines.append(f"| {each['keys']:,} | {step['name']} | {took} | {slowest} | {counts} |")
     return "\n".join(lines)

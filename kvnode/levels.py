@@ -46,6 +46,8 @@ class _Shape(NamedTuple):
     """Of old fields with new values: position, level of each."""
     written: int
     """Number of fields that are always written."""
+    defaults: tuple[Any, ...]
+    """Of all fields, by position."""
 
 
 _SHAPES: Final[dict[type, _Shape]] = {}
@@ -76,6 +78,7 @@ def since(level: int = 0, /, **fields: int | Mapping[int, int]) -> Callable[[T],
                 ]
             ),
             written,
+            tuple(map(defaults.get, names)),
         )
         return kind
 
@@ -127,8 +130,7 @@ def as_written(value: Any) -> Any:
     shape = _SHAPES.get(type(value))
     size = len(value)
     if shape is not None:
-        defaults = {position: default for position, _, default in shape.fields}
-        while size > shape.written and value[size - 1] == defaults[size - 1]:
+        while size > shape.written and value[size - 1] == shape.defaults[size - 1]:
             size -= 1
     return tuple(map(as_written, value[:size]))
 

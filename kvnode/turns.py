@@ -19,21 +19,20 @@ _LEAST: Final = 1 / 6
 
 
 class _Turn:
-    """The present turn of one loop."""
+    """One turn of one loop."""
 
-    __slots__ = ("began", "is_over", "number")
+    __slots__ = ("began", "is_over")
 
-    def __init__(self) -> None:
-        self.began = 0.0
-        self.is_over = True
-        self.number = 0
+    def __init__(self, began: float) -> None:
+        self.began = began
+        self.is_over = False
 
     def end(self) -> None:
         self.is_over = True
 
 
 _TURNS: Final[WeakKeyDictionary[Scheduler, _Turn]] = WeakKeyDictionary()
-"""Whatever runs on one loop takes the same time away."""
+"""The newest of each loop: whatever runs there takes the same time away."""
 
 
 class Share:
@@ -43,32 +42,30 @@ class Share:
     moment, others are answered in between.
     """
 
-    __slots__ = ("_asked", "_at_least", "_loop", "_number", "_turn", "_turn_s", "_until")
+    __slots__ = ("_asked", "_at_least", "_loop", "_turn", "_turn_s", "_until")
 
     def __init__(self, turn_s: float, loop: Scheduler | None = None, *, at_least: int = 1) -> None:
         """Let new work begin for ``turn_s`` seconds of each turn, and ``at_least`` pieces however late.
 
-        Without ``loop`` it is the one that runs when the share is first asked.
+        Without ``loop`` it is the running one.
         """
         self._turn_s, self._loop, self._at_least = turn_s, loop, at_least
-        self._turn: _Turn | None = None
-        self._number = self._asked = 0
+        self._turn = _Turn(0.0)
+        self._turn.end()
+        self._asked = 0
         self._until = 0.0
         """The turn in which it was asked last, how often, and when its time there is used up."""
 
     def left_s(self) -> float:
         """Return the time that is left in this turn; it may be less than none."""
-        loop, turn = self._loop, self._turn
-        if loop is None or turn is None:
-            loop = self._loop = loop or asyncio.get_running_loop()
-            turn = self._turn = _TURNS.setdefault(loop, _Turn())
+        loop = self._loop or asyncio.get_running_loop()
         now = loop.time()
-        if turn.is_over:
-            turn.began, turn.is_over = now, False
-            turn.number += 1
-            loop.call_soon(turn.end)
-        if self._number != turn.number:
-            self._number, self._asked = turn.number, 0
+        if self._turn.is_over:
+            turn = _TURNS.get(loop)
+            if turn is None or turn.is_over:
+                turn = _TURNS[loop] = _Turn(now)
+                loop.call_soon(turn.end)
+            self._turn, self._asked = turn, 0
             self._until = max(turn.began + self._turn_s, now + self._turn_s * _LEAST)
         return self._until - now
 

@@ -20,5 +20,5 @@ def test_the_tables_have_a_row_for_each_number_of_keys_and_each_step() -> None:
     found |= {"put_ratio": 1.1, "get_ratio": 0.9}
     table = show([found | {"steps": [asdict(step), asdict(replace(step, error="cut off"))]}])
     assert "| 1,000 | 200.0 | 1.1 | 50.0 | 0.9 | 70 | 1.5 |" in table
-    assert "| 1,000 | restore it | 0.5 | 1 | 2 | 3 | 4 | 80 | 0 | 0 | 7 | 0 |" in table
+    assert "| 1,000 | restore it | 0.5 | 1 | 2 | 3 | 4 | 80 | 0 | 0 | 7 |" in table
     assert "| 1,000 | restore it | failed after 0.5 | 1 |" in table

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from kvnode.errors import KvnodeError, LevelTooLow, NoLeader, RemoteProtocolError
-from kvnode.levels import level_of, release_of, version_of
+from kvnode.levels import LEVEL, level_of, release_of, version_of
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
@@ -158,8 +158,8 @@ class Upgrade:
             if reader is not None:
                 refused = self._level_of(reader) < level_of(command)
         else:
-            needed = level_of(command)
             known = self._node.store.level() if reader is None else self._level_of(reader)
+            needed = level_of(command) if known < LEVEL else 0  # it looks at each operation
             refused = needed > known
         if not refused:
             if type(command) is RaiseLevel and reader is None:

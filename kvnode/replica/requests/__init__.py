@@ -3,8 +3,7 @@
 - ``intake``: takes writes and reads in. ``dispatcher``: hands them on each turn: to the Raft core, or to the
   leader.
 - ``pending``: all requests that have no answer yet, wherever they are; bounded together.
-- ``forwarding``: both ends of the hop from a follower to the leader. ``backlog``: long answers on it are
-  written and read a slice in each turn.
+- ``forwarding``: both ends of the hop from a follower to the leader.
 - ``service``: what peers may ask of this node, and who may ask for it; the parts answer.
 
 What always holds: each request is answered once, and an error says whether it may have taken effect (RC-58).

@@ -274,12 +274,11 @@ class Dispatcher:
                 if isinstance(verdict, Result):
                     pending.finish(request, verdict)
                     continue
-                if isinstance(command, Permitted):
-                    verdict = command._replace(command=verdict)
-                request.command = verdict
-                data.append(encode(verdict))
-            else:
-                data.append(request.data)
+                if verdict is not inner:
+                    if isinstance(command, Permitted):
+                        verdict = command._replace(command=verdict)
+                    request.command = verdict
+            data.append(request.data if request.command is command else encode(request.command))
             kept.append(request)
         return kept, data
 
