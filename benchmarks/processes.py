@@ -158,6 +158,7 @@ class Process:
 
     def take_peak_kib(self) -> int:
         """Return the most memory that was resident since this was last asked."""
+        self.check_alive()
         _, _, rest = Path(f"/proc/{self._child.pid}/status").read_text().partition("VmHWM:")
         Path(f"/proc/{self._child.pid}/clear_refs").write_text("5")  # see proc(5)
         return int(rest.split()[0])

@@ -478,7 +478,7 @@ class Batch:
             if (record := overlay[raw]) is not None
         ]
         with closing(self._engine_scan(start, stop)) as rows:
-            yield from merge(mine, (pair for pair in rows if pair[0] not in overlay))
+            yield from merge(mine, filter(lambda pair: pair[0] not in overlay, rows))
 
     def meta(self, applied_index: int) -> Meta:
         """The meta record's content after this batch."""

@@ -419,7 +419,7 @@ def encode_session(raw: bytes, session: Session) -> bytes:
         len(services),
     )
     texts = (session.name, session.node, session.ttl, *checks, *chain(*services))
-    return marked(raw, numbers + join_parts(text.encode() for text in texts))
+    return marked(raw, numbers + join_parts([text.encode() for text in texts]))
 
 
 def decode_session(raw: bytes, record: bytes) -> Session:

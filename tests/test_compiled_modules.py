@@ -1,0 +1,48 @@
+"""What would be slow only in the compiled form, where no other test notices it."""
+
+from __future__ import annotations
+
+import ast
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+TAKE_ALL = {
+    "dict",
+    "extend",
+    "frozenset",
+    "join",
+    "list",
+    "max",
+    "min",
+    "set",
+    "sorted",
+    "sum",
+    "tuple",
+    "update",
+}
+COMPILED_AS_LOOPS = {"all", "any", "next"}
+
+
+def compiled_files() -> list[Path]:
+    build = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
+    paths = [ROOT / name[1:] for name in build["targets"]["wheel"]["hooks"]["mypyc"]["include"]]
+    return [file for path in paths for file in (path.glob("*.py") if path.is_dir() else [path])]
+
+
+def is_taken_at_once(user: ast.AST) -> bool:
+    if isinstance(user, ast.Call):
+        return ast.unparse(user.func).rpartition(".")[2] in TAKE_ALL | COMPILED_AS_LOOPS
+    return isinstance(user, ast.Starred | ast.comprehension)
+
+
+def test_no_generator_expression_is_taken_for_lazy() -> None:
+    """Compiled, it is a list. So each trim read all that was left of the history, and not 2,000 rows."""
+    lazy = [
+        f"{file.relative_to(ROOT)}:{child.lineno}"
+        for file in compiled_files()
+        for node in ast.walk(ast.parse(file.read_text()))
+        for child in ast.iter_child_nodes(node)
+        if isinstance(child, ast.GeneratorExp) and not is_taken_at_once(node)
+    ]
+    assert lazy == []
