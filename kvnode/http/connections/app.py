@@ -20,7 +20,7 @@ from kvnode.http import errors
 from kvnode.http.access import secret_of
 from kvnode.http.bodies import Stream, Upload
 from kvnode.http.clients import ClientLimits
-from kvnode.http.connections.batches import SMALL_BYTES, Batches
+from kvnode.http.connections.batches import Batches, may_wait
 from kvnode.http.connections.heads import (
     LINES_MAX,
     LONG_HEAD,
@@ -53,8 +53,6 @@ _UNLIMITED = (*_SPARED, b"/v1/status/", b"/v1/operator/", b"/v1/session/renew/")
 """What no client's own limit refuses: probes, the operator's way in, and what keeps locks alive."""
 _OPEN = b"/health"
 """Probes of a kubelet show no certificate."""
-PROBE = b"GET " + _OPEN
-"""It waits in no queue."""
 _NO_CERTIFICATE = Response(
     403,
     TEXT_TYPE,
@@ -347,8 +345,7 @@ class FullConnection(web.RequestHandler):
 
     def data_received(self, data: bytes) -> None:
         """Take bytes; a few may have to wait for those of others."""
-        may_wait = 0 < len(data) <= SMALL_BYTES and not (self._received or data.startswith(PROBE))
-        if may_wait and self._app.is_crowded():
+        if not self._received and may_wait(data) and self._app.is_crowded():
             self._received = data
             self._app.arrivals.add(self._read, self.cut)
         else:

@@ -17,6 +17,8 @@ from kvnode.turns import Share
 
 SMALL_BYTES: Final = 4096
 """Longer requests and answers are not kept for a batch: many of them would take much memory."""
+PROBE: Final = b"GET /health"
+"""So begins a health probe."""
 STEPS_MAX: Final = 256
 """In one turn of the loop: they take some milliseconds, and heartbeats and timers have theirs in between."""
 _TURN_S: Final = 0.003
@@ -24,6 +26,11 @@ _UNTIMED: Final = 16
 """Steps between two looks at the clock."""
 _FEW: Final = 3
 """So many connections are not worth the wait for the next turn of the loop."""
+
+
+def may_wait(data: bytes) -> bool:
+    """Whether received bytes may be kept for a batch: there are few, and they are no probe."""
+    return 0 < len(data) <= SMALL_BYTES and not data.startswith(PROBE)
 
 
 class Batches:

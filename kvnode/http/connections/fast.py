@@ -22,8 +22,8 @@ from kvnode.http import errors, idempotency
 from kvnode.http.access import secret_of
 from kvnode.http.blocking import Parked
 from kvnode.http.clients import ClientLimits, address_of
-from kvnode.http.connections.app import PROBE, FullConnection
-from kvnode.http.connections.batches import SMALL_BYTES, Batches
+from kvnode.http.connections.app import FullConnection
+from kvnode.http.connections.batches import PROBE, SMALL_BYTES, Batches, may_wait
 from kvnode.http.connections.heads import LONG_HEAD, LONG_URL, PART_OF_END, SLOW, Facts, read_block
 from kvnode.http.connections.polling import Polling
 from kvnode.http.context import HttpSettings
@@ -334,8 +334,7 @@ class Connection(asyncio.Protocol):
         hub = self.hub
         hub.polling.asked()
         is_crowded = hub.batches.is_worthwhile or hub.gate.requests > _CROWD
-        is_probe = data.startswith(PROBE)
-        if is_crowded and not (self._received or is_probe) and len(data) <= SMALL_BYTES:
+        if is_crowded and not self._received and may_wait(data):
             self._received = data
             hub.batches.add(self._read, self.abort)
         else:  # in one piece: what came before may hand the connection over
