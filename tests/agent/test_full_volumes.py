@@ -170,5 +170,7 @@ async def test_a_small_volume_has_room_for_each_compaction_up_to_the_last_write(
             assert node.process is not None
             assert node.process.poll() is None
             assert not node.events("volume_full")
-            for log in node.data.glob("state/*/LOG*"):
+            logs = list(node.data.glob("state/*/LOG*"))
+            assert logs, "RocksDB's own"
+            for log in logs:
                 assert "No space left" not in log.read_text()

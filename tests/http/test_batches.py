@@ -241,18 +241,24 @@ async def test_so_are_those_of_the_full_shell(
     await _until(lambda: not gate.parked and not gate.requests)
 
 
-@pytest.mark.parametrize("path", ["/v1/status/leader", "/v1/kv/a"])
-async def test_a_crowd_is_answered_a_part_in_each_turn_and_a_probe_comes_first(
-    start: Start, path: str
-) -> None:
-    """In both shells, and without a warning: nobody has asked before."""
+@pytest.fixture(params=["/v1/status/leader", "/v1/kv/a"])
+async def asking(request: pytest.FixtureRequest, start: Start) -> tuple[Node, bytes]:
+    """A node, and a request that it answers with 200: one for each shell."""
     node = await start()
     await node.wire("PUT", "/v1/kv/a", "v")
+    return node, f"GET {request.param} HTTP/1.1\r\nHost: h\r\n\r\n".encode()
+
+
+async def test_a_crowd_is_answered_a_part_in_each_turn_and_a_probe_comes_first(
+    asking: tuple[Node, bytes],
+) -> None:
+    """In both shells, and without a warning: nobody has asked before."""
+    node, get = asking
     count, observed = 3 * STEPS_MAX, []
     clients = [await node.connect() for _ in range(count + 1)]
     await _until(lambda: node.server.gate.connections > count + 1)
     for _, writer in clients[:-1]:
-        writer.write(f"GET {path} HTTP/1.1\r\nHost: h\r\n\r\n".encode())
+        writer.write(get)
     clients[-1][1].write(b"GET /health/live HTTP/1.1\r\nHost: h\r\n\r\n")
     async with asyncio.timeout(30), asyncio.TaskGroup() as group:
         answers = [group.create_task(read_answer(reader)) for reader, _ in clients]
@@ -264,19 +270,17 @@ async def test_a_crowd_is_answered_a_part_in_each_turn_and_a_probe_comes_first(
     assert next(done for done, probe in observed if probe) < STEPS_MAX
 
 
-@pytest.mark.parametrize("path", ["/v1/status/leader", "/v1/kv/a"])
 async def test_a_request_that_waits_is_answered_when_its_client_closes_its_side(
-    start: Start, path: str
+    asking: tuple[Node, bytes],
 ) -> None:
     """Also one with which the connection goes back to the lean shell."""
-    node = await start()
-    await node.wire("PUT", "/v1/kv/a", "v")
+    node, get = asking
     reader, writer = await node.connect()
     async with asyncio.timeout(10):
         writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: h\r\n\r\n")
         await read_answer(reader)
         node.server._app.arrivals.is_due = True  # and its turn never comes
-        writer.write(f"GET {path} HTTP/1.1\r\nHost: h\r\n\r\n".encode())
+        writer.write(get)
         writer.write_eof()
         assert (await read_answer(reader)).status == 200
         assert await reader.read() == b""
