@@ -1,6 +1,6 @@
 # The image of one kvnode node. The build context is the repository's root:
 #
-#   docker build -t kvnode:0.2.0-dev --build-arg VERSION=0.2.0-dev .
+#   docker build -t kvnode:0.3.0-dev --build-arg VERSION=0.3.0-dev .
 #
 # `docker run IMAGE` starts a throw-away node on port 8500, as Consul's image does. Arguments replace
 # that: `IMAGE agent --data-dir=/data …`, `IMAGE kv get KEY`, and Consul's own
@@ -63,7 +63,7 @@ HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 \
     CMD ["python3", "-c", "import http.client, os, sys; c = http.client.HTTPConnection('127.0.0.1', int(os.environ.get('KVNODE_HTTP_PORT', 8500)), timeout=2); c.request('GET', '/health/live'); sys.exit(c.getresponse().status != 200)"]
 
 # Late, so that a new version builds no layer again.
-ARG VERSION=0.2.0-dev
+ARG VERSION=0.3.0-dev
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="kvnode" \
       org.opencontainers.image.description="A Consul-like, Raft-replicated key-value store" \

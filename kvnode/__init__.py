@@ -1,3 +1,3 @@
 """kvnode: a replicated, Consul-like key-value store."""
 
-__version__ = "0.2.0-dev"
+__version__ = "0.3.0-dev"

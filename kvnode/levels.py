@@ -9,9 +9,9 @@ entry on it is used. Level 0 is what version 0.1.0 understands, which has no not
 To add something new:
 
 1. Take ``LEVEL`` if no release has it yet; else raise it by one, and name the release in ``RELEASES``.
-2. A command: put ``@since(1)`` before its class. A field of a command or record: to the end of its class,
-   with a default, and its name into the decorator, ``@since(retries=1)``. It is written only where it is not
-   the default, so older nodes read the rest. A new value of an old field: ``@since(mode={Mode.MOVE: 1})``.
+2. A command: put ``@since(2)`` before its class. A field of a command or record: to the end of its class,
+   with a default, and its name into the decorator, ``@since(retries=2)``. It is written only where it is not
+   the default, so older nodes read the rest. A new value of an old field: ``@since(mode={Mode.MOVE: 2})``.
 3. A kind of frame or Raft message, a method between peers, a table or a form of record: a line in ``LEVELS``
    of its module. A method is asked only of peers whose ``Hello.level`` has it; rows follow from commands, but
    ``RestorePiece`` brings some ready-made: what is new in them waits in ``kvnode.archive.load``.
@@ -27,9 +27,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
-LEVEL: Final = 1
+LEVEL: Final = 2
 """The highest level that this build understands; it understands all below."""
-RELEASES: Final = {0: "0.1.0", 1: "0.2.0"}
+RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0"}
 """The first release that understands each level."""
 
 T = TypeVar("T", bound=type)

@@ -2,7 +2,7 @@ apiVersion: v2
 name: kvnode
 description: A small, strongly consistent key-value store that speaks Consul's KV API, as a StatefulSet.
 type: application
-version: 0.2.0-dev
-appVersion: 0.2.0-dev
+version: 0.3.0-dev
+appVersion: 0.3.0-dev
 kubeVersion: ">=1.27.0-0"
 keywords: [key-value, raft, consul, configuration]

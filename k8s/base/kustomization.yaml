@@ -19,4 +19,4 @@ images:
   # There is no public image yet: build it from the Dockerfile, push it, and name it here or in an overlay.
   - name: kvnode
     newName: kvnode
-    newTag: 0.2.0-dev
+    newTag: 0.3.0-dev

@@ -12,4 +12,4 @@ labels:
 images:
   - name: kvnode
     newName: kvnode
-    newTag: 0.2.0-dev
+    newTag: 0.3.0-dev

@@ -19,4 +19,4 @@ configMapGenerator:
     files: [files/app.toml]
 images:
   - name: kvnode
-    newTag: 0.2.0-dev
+    newTag: 0.3.0-dev

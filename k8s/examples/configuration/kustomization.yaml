@@ -12,4 +12,4 @@ kind: Kustomization
 resources: [shop.yaml]
 images:
   - name: kvnode
-    newTag: 0.2.0-dev
+    newTag: 0.3.0-dev

@@ -17,4 +17,4 @@ kind: Kustomization
 resources: [kubia.yaml]
 images:
   - name: kvnode
-    newTag: 0.2.0-dev
+    newTag: 0.3.0-dev

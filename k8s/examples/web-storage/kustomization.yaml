@@ -14,4 +14,4 @@ kind: Kustomization
 resources: [web.yaml]
 images:
   - name: kvnode
-    newTag: 0.2.0-dev
+    newTag: 0.3.0-dev
