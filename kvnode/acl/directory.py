@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
-from functools import lru_cache
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from threading import Lock
 from typing import Final, TypeVar
 
 from kvnode.acl.documents import (
@@ -20,8 +21,10 @@ from kvnode.acl.documents import (
     Token,
     from_row,
 )
-from kvnode.acl.rules import INTENTION, NAMED, WHOLE, Access, Rule, parse_rules
+from kvnode.acl.rules import INTENTION, NAMED, WHOLE, Access, ParsedRules, Rule, parse_stored_rules
 from kvnode.acl.templates import rules_for
+from kvnode.errors import PermissionDenied
+from kvnode.go_text import quote
 from kvnode.store.acl import read_acl_row, read_acl_rows
 from kvnode.store.engine import Source
 
@@ -51,45 +54,86 @@ _FIND: Final = (
 _PLAIN_SECRET: Final = re.compile(rb'"secret":"(\w+)"')
 
 
-_SHORT_MAX: Final = 16 * 1024
-"""Characters. Rules are remembered, since each login makes a node read everybody's anew: those of many short
-texts, and of a few long ones."""
+class _RuleCache:
+    """An LRU cache of parsed policies, limited by the length of their texts. It is thread-safe.
+
+    Every login is an ACL change, after which a node resolves all tokens again.
+    """
+
+    _CHARACTERS_MAX: Final = 8 << 20
+    _ENTRY_COST: Final = 256
+    """Added to the length of each text, which limits the number of short ones."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[str, ParsedRules | str] = OrderedDict()
+        self._size = 0
+        self._lock = Lock()
+
+    def parse(self, text: str) -> ParsedRules | str:
+        """Return the parsed text, or the message of its syntax error."""
+        with self._lock:
+            if text in self._entries:
+                self._entries.move_to_end(text)
+                return self._entries[text]
+        parsed: ParsedRules | str
+        try:
+            parsed = parse_stored_rules(text)
+        except ValueError as error:
+            parsed = str(error)
+        with self._lock:
+            if text not in self._entries:
+                self._entries[text] = parsed
+                self._size += len(text) + self._ENTRY_COST
+            while self._size > self._CHARACTERS_MAX:
+                self._size -= len(self._entries.popitem(last=False)[0]) + self._ENTRY_COST
+        return parsed
 
 
-def _parse(text: str) -> tuple[Rule, ...] | str:
-    """Return the rules of a text, or what is wrong with it."""
-    try:
-        return parse_rules(text)
-    except ValueError as error:
-        return str(error)
+_CACHE: Final = _RuleCache()
 
 
-_parse_short = lru_cache(maxsize=256)(_parse)
-_parse_long = lru_cache(maxsize=8)(_parse)
-
-
-def read_rules(text: str) -> tuple[Rule, ...]:
-    """Do as ``parse_rules``, and remember the outcome. Any thread may do it."""
-    found = _parse_short(text) if len(text) <= _SHORT_MAX else _parse_long(text)
-    if isinstance(found, str):
-        raise ValueError(found)  # noqa: TRY004  # the text's mistake
-    return found
+def read_rules(text: str) -> ParsedRules:
+    """Call ``parse_stored_rules`` through a cache. Any thread may call this."""
+    parsed = _CACHE.parse(text)
+    if isinstance(parsed, str):
+        raise ValueError(parsed)  # noqa: TRY004  # the text is invalid, not its type
+    return parsed
 
 
 def rules_of(source: Source, token: Token, datacenter: str) -> Iterator[Rule]:
-    """Yield all rules that a token has in a datacenter, directly and by its roles."""
-    yield from _granted(source, token.grants, datacenter)
-    for role_id in token.roles:
-        role = find(source, Role, role_id)
-        if role is not None:  # it may have been deleted
-            yield from _granted(source, role.grants, datacenter)
+    """Yield all rules that a token has in a datacenter, directly and through its roles.
+
+    Raises:
+        PermissionDenied: One of its policies cannot be parsed, so its denies are unknown. Only a restore
+            can store such a policy.
+    """
+    all_grants = [token.grants, *[role.grants for role in roles_of(source, token)]]
+    for policy in policies_of(source, all_grants):
+        if datacenter in (policy.datacenters or (datacenter,)):
+            try:
+                yield from read_rules(policy.rules).rules
+            except ValueError as error:
+                problem = f"the token's policy {quote(policy.name)} has a syntax error; update it"
+                raise PermissionDenied(f"Permission denied: {problem}", lacks=problem) from error
+    for grants in all_grants:
+        yield from _identity_rules(grants, datacenter)
 
 
-def _granted(source: Source, grants: Grants, datacenter: str) -> Iterator[Rule]:
-    for policy_id in grants.policies:
-        policy = find_policy(source, policy_id)
-        if policy is not None and datacenter in (policy.datacenters or (datacenter,)):
-            yield from read_rules(policy.rules)
+def roles_of(source: Source, token: Token) -> list[Role]:
+    """Return the roles of a token that still exist."""
+    found = [find(source, Role, role_id) for role_id in token.roles]
+    return [role for role in found if role is not None]
+
+
+def policies_of(source: Source, all_grants: Iterable[Grants]) -> list[Policy]:
+    """Return the linked policies that still exist, each of them once."""
+    ids = dict.fromkeys([policy_id for grants in all_grants for policy_id in grants.policies])
+    found = [find_policy(source, policy_id) for policy_id in ids]
+    return [policy for policy in found if policy is not None]
+
+
+def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
+    """Yield the rules of service identities, node identities and templated policies."""
     for name, *datacenters in grants.services:
         if datacenter not in (datacenters or (datacenter,)):
             continue

@@ -1,15 +1,19 @@
-"""Reads the rules of a policy, in HCL or JSON.
+"""Parses the rules of a policy, written in HCL or JSON.
 
 ``key_prefix "app/" { policy = "write" }``
-    for everything below it; ``key`` means one key alone
+    applies to every key with that prefix; ``key`` applies to one key
 ``operator = "read"``
-    for a resource without names
+    applies to a resource that has no names
+
+Objects are decoded as tuples of pairs, never as dicts, because a dict would drop all but the last of
+several equal keys, and a deny with them.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
@@ -49,73 +53,150 @@ INTENTION: Final = "intention"
 _LEVELS: Final = {access.name.lower(): access for access in Access}
 
 
-def parse_rules(text: str) -> tuple[Rule, ...]:
-    """Return the rules of a policy.
+_UNENCODABLE: Final = re.compile(r"[\ud800-\udc7f\udd00-\udfff]")
+"""Lone surrogates that do not stand for a byte (``surrogateescape``)."""
+_PROBLEMS_MAX: Final = 10
+_QUOTED_MAX: Final = 200
+"""Characters of a name or value that an error message repeats."""
 
-    Unknown members are an error: a misspelt rule would allow or refuse something else than was meant.
+_Object = tuple[tuple[str, Any], ...]
+
+
+class ParsedRules(NamedTuple):
+    """The result of ``parse_stored_rules``."""
+
+    rules: tuple[Rule, ...]
+    problems: tuple[str, ...]
+    """The first few reasons for which ``parse_rules`` rejects the text; empty if it accepts it."""
+
+
+def parse_rules(text: str) -> tuple[Rule, ...]:
+    """Parse the rules of a new policy strictly.
+
+    An unknown word is an error, because a misspelt rule would not have the effect that was intended. So is
+    an attribute that is set twice to different values.
 
     Raises:
-        ValueError: The text cannot be read, or a rule in it is not valid.
+        ValueError: The syntax or a rule is invalid.
     """
-    if not text.strip():
-        return ()
+    rules, problems = parse_stored_rules(text)
+    if problems:
+        raise ValueError(problems[0])
+    return rules
+
+
+def parse_stored_rules(text: str) -> ParsedRules:
+    """Parse a policy that Consul or an earlier release has accepted, without losing a deny.
+
+    Unknown words are ignored, as in Consul. If an attribute is set several times, ``deny`` wins, and
+    otherwise the last value. A rule without a valid level denies.
+
+    Raises:
+        ValueError: The text is neither HCL nor JSON. ``directory.rules_of`` rejects every token that has
+            such a policy.
+    """
     try:
-        members = json.loads(text) if text.lstrip()[0] == "{" else parse_hcl(text)
+        if text.lstrip().startswith("{"):
+            document = json.loads(text, object_pairs_hook=tuple)
+        else:
+            document = parse_hcl(text, tuple)
     except (ValueError, RecursionError) as error:
         raise ValueError(f"Failed to parse ACL rules: {error}") from None
-    return tuple(rule for member, value in members.items() for rule in _member(member, value))
+    reader = _RuleReader()
+    rules = tuple(reader.rules(document))
+    return ParsedRules(rules, tuple(reader.problems))
 
 
-def _member(member: str, value: Any) -> Iterator[Rule]:
-    name = member.lower()
-    if name in WHOLE:
-        if value != "":  # as if it were not there
-            yield Rule(name, "", False, _access(member, "", value))
-        return
-    resource = name.removesuffix("_prefix")
-    if resource not in NAMED:
-        raise ValueError(f"Failed to parse ACL rules: invalid key {quote(member)}")
-    for label, body in _labelled(member, value):
-        settings = {key.lower(): setting for key, setting in body.items()}
-        access = _access(member, label, settings.pop("policy", ""))
-        is_prefix = resource != name
-        yield Rule(resource, label, is_prefix, access)
-        if resource == "service":
-            intentions = settings.pop("intentions", "")
-            if intentions:
-                access = _access(f"{member} intentions", label, intentions)
+class _RuleReader:
+    """Extracts the rules from a decoded document, and records what is wrong with it."""
+
+    def __init__(self) -> None:
+        self.problems: list[str] = []
+
+    def rules(self, document: _Object) -> Iterator[Rule]:
+        for word, values in _grouped(document).items():
+            if word in WHOLE:
+                access = self._level(word, "", values)
+                if access is not None:
+                    yield Rule(word, "", False, access)
+            elif word.removesuffix("_prefix") in NAMED:
+                for label, body in self._blocks(word, values):
+                    yield from self._named_rules(word, label, body)
             else:
-                access = min(access, Access.READ)
-            yield Rule(INTENTION, label, is_prefix, access)
-        if settings:
-            unknown = quote(next(iter(settings)))
-            raise ValueError(f"Invalid {member} policy for {quote(label)}: invalid key {unknown}")
+                self._report(f"Failed to parse ACL rules: invalid key {_quoted(word)}")
+
+    def _blocks(self, word: str, values: list[Any]) -> Iterator[tuple[str, _Object]]:
+        """Yield the name and body of each rule, however the text groups them."""
+        for value in values:
+            for group in self._objects(word, value):
+                for label, bodies in group:
+                    for body in self._objects(word, bodies):
+                        yield _UNENCODABLE.sub("\ufffd", label), body
+
+    def _objects(self, word: str, value: Any) -> Iterator[_Object]:
+        """Yield an object, or each object of a list. Any other value counts as an empty object."""
+        for item in value if isinstance(value, list) else [value]:
+            if isinstance(item, tuple):
+                yield item
+            else:
+                self._report(f'Invalid {word} policy: it is written {word} "name" {{ … }}')
+                yield ()
+
+    def _named_rules(self, word: str, label: str, body: _Object) -> Iterator[Rule]:
+        resource = word.removesuffix("_prefix")
+        attributes = _grouped(body)
+        access = self._level(word, label, attributes.pop("policy", [""]))
+        if access is None:
+            self._report_level(word, label, "")
+            access = Access.DENY
+        yield Rule(resource, label, resource != word, access)
+        if resource == "service":
+            given = [value or "" for value in attributes.pop("intentions", [""])]
+            intentions = self._level(f"{word} intentions", label, given)
+            if intentions is None:
+                intentions = min(access, Access.READ)
+            yield Rule(INTENTION, label, resource != word, intentions)
+        for name in attributes:
+            self._report(f"{_invalid(word, label)}: invalid key {_quoted(name)}")
+
+    def _level(self, word: str, label: str, values: list[Any]) -> Access | None:
+        """Return the level that the values of one attribute give, or None if it is empty."""
+        names = [value.lower() if isinstance(value, str) else None for value in values]
+        if len(set(names)) > 1:
+            self._report(f"{_invalid(word, label)}: the level is set more than once; keep one")
+        if "deny" in names:
+            return Access.DENY
+        if names[-1] == "":
+            return None
+        access = _LEVELS.get(names[-1] or "")
+        if access is None or (access is Access.LIST and not word.startswith("key")):
+            self._report_level(word, label, values[-1])
+            return Access.DENY
+        return access
+
+    def _report_level(self, word: str, label: str, value: Any) -> None:
+        levels = "deny, read, list or write" if word.startswith("key") else "deny, read or write"
+        self._report(f"{_invalid(word, label)}: {_quoted(value)} is not {levels}")
+
+    def _report(self, problem: str) -> None:
+        if len(self.problems) < _PROBLEMS_MAX:
+            self.problems.append(problem)
 
 
-def _labelled(member: str, value: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield the name and the members of each rule, however the text groups them."""
-    for group in _objects(member, value):
-        for label, bodies in group.items():
-            for body in _objects(member, bodies):
-                yield label, body
+def _grouped(pairs: _Object) -> dict[str, list[Any]]:
+    """Return all values of each key. Keys are case-insensitive, as in Consul."""
+    groups: dict[str, list[Any]] = {}
+    for key, value in pairs:
+        groups.setdefault(key.lower(), []).append(value)
+    return groups
 
 
-def _objects(member: str, value: Any) -> list[dict[str, Any]]:
-    found = value if isinstance(value, list) else [value]
-    if all(isinstance(each, dict) for each in found):
-        return found
-    raise ValueError(f'Invalid {member} policy: it is written {member} "name" {{ … }}')
+def _invalid(word: str, label: str) -> str:
+    return f"Invalid {word} policy" + (f" for {_quoted(label)}" if label else "")
 
 
-def _access(member: str, label: str, value: Any) -> Access:
-    """Read a level; only keys can be listed."""
-    access = _LEVELS.get(value.lower()) if isinstance(value, str) else None
-    if access is None or (access is Access.LIST and not member.lower().startswith("key")):
-        about = f" for {quote(label)}" if label else ""
-        levels = (
-            "deny, read, list or write"
-            if member.lower().startswith("key")
-            else "deny, read or write"
-        )
-        raise ValueError(f"Invalid {member} policy{about}: {quote(str(value))} is not {levels}")
-    return access
+def _quoted(value: Any) -> str:
+    """Quote a scalar for an error message. Large and nested values are not spelled out."""
+    if isinstance(value, list | tuple) or (isinstance(value, int) and value.bit_length() > 64):
+        return "the value"
+    return quote(str(value)[:_QUOTED_MAX])

@@ -16,6 +16,8 @@ bare words. The language is frozen and small.
 from __future__ import annotations
 
 import re
+import sys
+from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
 _TOKEN: Final = re.compile(
@@ -34,7 +36,8 @@ _TOKEN: Final = re.compile(
 )
 """One token, behind any space and comments. It always matches; the last group names its kind."""
 _PIECE: Final = re.compile(
-    r"\$\{[^{}]*\} | \\(?: ([0-7]{3}) | x([0-9a-fA-F]{2}) | u([0-9a-fA-F]{4}) | U([0-9a-fA-F]{8}) | (.) )",
+    r"""\$\{[^{}]*\} | ( (?: \\[0-7]{3} | \\x[0-9a-fA-F]{2} )++ )
+    | \\(?: u([0-9a-fA-F]{4}) | U([0-9a-fA-F]{8}) | (.) )""",
     re.VERBOSE,
 )
 _ESCAPES: Final = {
@@ -44,29 +47,41 @@ _END: Final = "end"
 _VALUES: Final = frozenset({"text", "heredoc", "number"})
 
 
-def parse_hcl(text: str) -> dict[str, Any]:
-    """Return the members of a document.
+Pairs = list[tuple[str, Any]]
 
-    As in Consul, of a member that is given several times the last one counts, lists are joined, and objects
-    become a list of objects.
+
+def _merge(pairs: Pairs) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for name, value in pairs:
+        found[name] = _joined(found[name], value) if name in found else value
+    return found
+
+
+def parse_hcl(text: str, object_pairs_hook: Callable[[Pairs], Any] = _merge) -> Any:
+    """Parse an HCL document.
+
+    By default each object becomes a dict, and repeated keys are merged as in Consul's configuration: the
+    last scalar wins, lists are joined, and objects become a list of objects. ``object_pairs_hook`` replaces
+    that step, as in ``json.loads``: it receives all pairs of an object in order.
 
     Raises:
-        ValueError: It is no HCL; the text names line and column.
+        ValueError: The text is not valid HCL. The message names the line and column.
     """
-    return _Parser(text).members(_END)
+    return _Parser(text, object_pairs_hook).members(_END)
 
 
 class _Parser:
-    """One token ahead: ``kind`` and ``match``; a sign is its own kind."""
+    """A recursive-descent parser with one token of lookahead. A punctuation token is its own kind."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, build_object: Callable[[Pairs], Any]) -> None:
         self._text = text
+        self._build_object = build_object
         self._tokens = _TOKEN.finditer(text)
         self._advance()
 
-    def members(self, end: str) -> dict[str, Any]:
-        """Read ``key = value`` and ``key "label" { … }`` up to a sign."""
-        found: dict[str, Any] = {}
+    def members(self, end: str) -> Any:
+        """Parse ``key = value`` and ``key "label" { … }`` up to the token ``end``."""
+        pairs: Pairs = []
         while self._kind != end:
             if self._kind not in ("word", "text"):
                 self._fail("a name was expected")
@@ -77,13 +92,13 @@ class _Parser:
                 self._take("=", f"= or {{ must follow {name}")
             value = self._any()
             for label in reversed(labels):
-                value = {label: value}
-            found[name] = _joined(found.get(name), value)
+                value = self._build_object([(label, value)])
+            pairs.append((name, value))
             if self._kind == ",":
                 self._advance()
         if end != _END:
             self._advance()
-        return found
+        return self._build_object(pairs)
 
     def _names(self) -> list[str]:
         names = []
@@ -129,11 +144,19 @@ class _Parser:
                 return self._match["word"] == "true"
 
     def _unescaped(self, piece: re.Match[str]) -> str:
-        octal, *hexadecimal, letter = piece.groups()
-        if octal:
-            return chr(int(octal, 8))
-        if code := next(filter(None, hexadecimal), None):
-            return chr(int(code, 16))
+        """Decode one escape, or a run of byte escapes, which Go reads as UTF-8."""
+        run, short, long, letter = piece.groups()
+        if run:
+            codes = [int(c[1:], 16) if c[0] == "x" else int(c, 8) for c in run.split("\\")[1:]]
+            try:
+                return bytes(codes).decode()
+            except ValueError:
+                return "".join(map(chr, codes))
+        if short or long:
+            code = int(short or long, 16)
+            if code > sys.maxunicode:
+                self._fail(f"{piece[0]} is not a Unicode character")
+            return chr(code)
         if letter is not None and letter not in _ESCAPES:
             self._fail(f"\\{letter} is no escape; a backslash is written \\\\")
         return piece[0] if letter is None else _ESCAPES[letter]
@@ -158,6 +181,8 @@ class _Parser:
 
 
 def _joined(before: Any, value: Any) -> Any:
+    if isinstance(before, dict) and isinstance(value, list):
+        return [before, *value]
     if isinstance(before, list) and isinstance(value, list | dict):
         before += value if isinstance(value, list) else [value]  # a copy for each would be slow
         return before

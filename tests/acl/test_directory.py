@@ -11,6 +11,7 @@ from kvnode.acl import authorizer, directory
 from kvnode.acl.documents import Grants, Policy, Role, Token, put
 from kvnode.acl.rules import Access, Rule
 from kvnode.config.hcl import parse_hcl
+from kvnode.errors import PermissionDenied
 from kvnode.http.acl.rows import without_method
 from kvnode.store.acl import AclWrite
 from kvnode.store.steps import finish
@@ -98,6 +99,16 @@ def test_a_long_policy_is_not_read_anew_for_each_token(monkeypatch: pytest.Monke
         token = Token(name, name, grants=Grants(("p",)))
         assert len(list(directory.rules_of(store.engine, token, "dc1"))) == 1000
     assert parse.call_count == 1
+
+
+def test_token_with_a_policy_that_cannot_be_parsed_is_rejected() -> None:
+    """The policy might contain a deny, so the token's other policies must not apply alone."""
+    broken = Policy("p", "broken", rules='{"key": {"a": {"policy": "deny"},}}')
+    store = Store(MemoryEngine())
+    store.apply_batch([(1, AclWrite(0, (put(broken), put(Role("r", "r", "", Grants(("p",)))))))])
+    token = Token("t", "s", grants=Grants((directory.MANAGEMENT.row_id,)), roles=("r",))
+    with pytest.raises(PermissionDenied, match='policy "broken" has a syntax error'):
+        list(directory.rules_of(store.engine, token, "dc1"))
 
 
 def test_many_rules_are_not_merged_anew_for_each_token(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -127,9 +127,9 @@ def note_readers(monkeypatch: pytest.MonkeyPatch) -> list[threading.Thread]:
     """Return a list that gets the thread of each reading of rules."""
     readers = []
 
-    def noting(text: str) -> Any:
+    def noting(text: str, hook: Any) -> Any:
         readers.append(threading.current_thread())
-        return parse_hcl(text)
+        return parse_hcl(text, hook)
 
     monkeypatch.setattr("kvnode.acl.rules.parse_hcl", noting)
     return readers

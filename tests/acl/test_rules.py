@@ -5,7 +5,7 @@ import re
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.rules import Access, Rule, parse_rules
+from kvnode.acl.rules import Access, Rule, parse_rules, parse_stored_rules
 
 READ, LIST, WRITE = Access.READ, Access.LIST, Access.WRITE
 
@@ -55,12 +55,71 @@ def test_hcl_and_json_mean_the_same(text):
         ("acl = 1", '"1" is not deny, read or write'),
         ('{"key": ', "Failed to parse ACL rules: Expecting value"),
         ('key "a" { policy = ', "a value was expected"),
+        (r'key "\Uffffffff" {}', "is not a Unicode character"),
+        ("acl { a = 1 }", "the value is not deny"),
         ("[" * 5000, "Failed to parse ACL rules"),
     ],
 )
 def test_a_mistake_is_named(text, why):
     with pytest.raises(ValueError, match=re.escape(why)):
         parse_rules(text)
+
+
+ALL = 'key_prefix "" { policy = "write" }\n'
+REPEATED_BLOCKS = [
+    '{"key_prefix": {"ä": {"policy": "deny"}}, "key_prefix": {"": {"policy": "write"}}}',
+    '{"key_prefix": {"ä": {"policy": "deny"}, "ä": {"policy": "write"}, "": {"policy": "write"}}}',
+    ALL + 'key "ä" { policy = "deny" }\nkey = []',
+    ALL + 'key "ä" { policy = "deny", policy = "DENY" }',
+    ALL + r'key "\303\244" { policy = "deny" }',
+    ALL + r'key "\xc3\xa4" { policy = "deny" }',
+]
+
+
+@pytest.mark.parametrize("text", REPEATED_BLOCKS)
+def test_repeated_blocks_and_byte_escapes_keep_their_deny(text):
+    assert allows(text, "key", WRITE, b"b")
+    assert not allows(text, "key", READ, "ä".encode())
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        (ALL + 'key "a" { policy = "deny", policy = "write" }', "more than once"),
+        (ALL + 'key "a" { Policy = "deny", policy = "write" }', "more than once"),
+        (ALL + 'key "a" { policy = "deny" }\nkey = "x"\nkey "c" { policy = "read" }', "written"),
+        (ALL + 'key "a" { policy = "deny", sentinel { code = "x" } }', 'invalid key "sentinel"'),
+        (ALL + 'key "a" { policy = "deny" }\nidentity "x" { policy = "read" }', '"identity"'),
+        (
+            '{"key": {"a": {"policy": "deny", "policy": "write"}, "b": {"policy": "write"}}}',
+            "more than once",
+        ),
+        ('{"key": {"a": {"policy": "dney"}}, "key": {"b": {"policy": "write"}}}', '"dney"'),
+    ],
+)
+def test_text_is_rejected_as_a_new_policy_but_keeps_its_deny_when_stored(text, why):
+    with pytest.raises(ValueError, match=why):
+        parse_rules(text)
+    authorizer = Authorizer(parse_stored_rules(text).rules, default_allow=False)
+    assert authorizer.allows("key", WRITE, b"b")
+    assert Rule("key", "a", False, Access.DENY) in parse_stored_rules(text).rules
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "level"),
+    [("deny", "read", Access.DENY), ("deny", "", Access.DENY), ("write", "read", READ)],
+)
+def test_stored_repeated_attribute_is_deny_or_else_its_last_value(first, last, level):
+    parsed = parse_stored_rules(f'operator = "{first}"\noperator = "{last}"')
+    assert parsed.rules == (Rule("operator", "", False, level),)
+    assert "more than once" in parsed.problems[0]
+
+
+@pytest.mark.parametrize(
+    "text", [r'key "\ud800" { policy = "read" }', r'{"key": {"\ud800": {"policy": "read"}}}']
+)
+def test_lone_surrogate_in_a_name_becomes_the_replacement_character(text):
+    assert allows(text, "key", READ, "\ufffd".encode())
 
 
 def test_no_text_has_no_rules():

@@ -97,9 +97,11 @@ def read_policy(members: Members, engine: Engine, row_id: str) -> Policy:
     except ValueError as error:
         raise failed("Policy", error) from error
     try:
-        read_rules(rules)
+        problems = read_rules(rules).problems
     except ValueError as error:
         raise Refusal(500, str(error)) from error
+    if problems:
+        raise Refusal(500, problems[0])
     return Policy(row_id, name, description, rules, datacenters)
 
 
