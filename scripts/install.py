@@ -4,8 +4,11 @@ Usage: python3 scripts/install.py [--lowest] VENV [EXTRA ...]
 
 With ``--lowest`` kvnode's own dependencies are installed in the lowest versions that their ranges allow. The
 stamp ``VENV/.installed.json`` holds a digest of the requirements and the extras installed, so that a second
-run needs neither time nor network. Only the standard library is used here.
+run needs neither time nor network. Only the standard library is used here. Started with an unsupported
+Python, the script runs itself again with a supported one from PATH.
 """
+
+from __future__ import annotations
 
 import hashlib
 import json
@@ -16,15 +19,16 @@ import subprocess
 import sys
 from pathlib import Path
 
-LEAST = (3, 11)
+SUPPORTED = [(3, 14), (3, 13), (3, 12), (3, 11)]
+"""The Python versions that ``requires-python`` in pyproject.toml allows, in order of preference."""
 ROOT = Path(__file__).resolve().parent.parent
 
 
 def main(venv: Path, extras: list[str], *, lowest: bool) -> None:
     """Install what is missing."""
-    if sys.version_info < LEAST:
-        found = ".".join(map(str, sys.version_info[:3]))
-        sys.exit(f"kvnode needs Python 3.11 or later, this is {found}; try make PYTHON=python3.13")
+    if sys.version_info[:2] not in SUPPORTED:
+        python = find_supported_python()
+        os.execv(python, [python, *sys.argv])
     stamp = venv / ".installed.json"
     wanted = digest()
     installed = read_stamp(stamp)
@@ -47,9 +51,29 @@ def main(venv: Path, extras: list[str], *, lowest: bool) -> None:
     stamp.write_text(json.dumps({"digest": wanted, "extras": extras}))
 
 
+def find_supported_python() -> str:
+    """Return a supported interpreter from PATH, or exit with a message that names the supported range."""
+    names = [f"python{major}.{minor}" for major, minor in SUPPORTED]
+    for name in names:
+        python = shutil.which(name)
+        if python and is_supported(python):
+            return python
+    oldest, newest = (name[len("python") :] for name in (names[-1], names[0]))
+    sys.exit(
+        f"kvnode needs Python {oldest} to {newest}, but {sys.executable} is Python "
+        f"{sys.version.split()[0]}. Install a supported version, or name one: make PYTHON=/path/to/python"
+    )
+
+
+def is_supported(python: str) -> bool:
+    """Whether an interpreter runs, which a version manager's shim may not, and has a supported version."""
+    check = f"import sys; sys.exit(sys.version_info[:2] not in {SUPPORTED})"
+    return subprocess.run([python, "-c", check], check=False, capture_output=True).returncode == 0
+
+
 def digest() -> str:
     """Return what changes when, and only when, there is something to install."""
-    import tomllib  # not at the top: older Pythons must come as far as the sentence above
+    import tomllib  # not at the top: an older Python must get as far as find_supported_python
 
     document = tomllib.loads((ROOT / "pyproject.toml").read_text())
     asked = {name: document[name] for name in ("build-system", "project")}
@@ -77,24 +101,25 @@ def read_stamp(stamp: Path) -> dict:
 
 
 def make_venv(venv: Path) -> None:
-    """Create the environment where there is none, or none that works."""
+    """Create the environment, unless one exists with a supported Python and a working pip."""
     python = venv / "bin" / "python"
     if (
         python.exists()
+        and is_supported(str(python))
         and subprocess.run(
             [str(python), "-m", "pip", "--version"], check=False, capture_output=True
         ).returncode
         == 0
     ):
         return
-    command = [sys.executable, "-m", "venv", str(venv)]
+    command = [sys.executable, "-m", "venv", "--clear", str(venv)]
     if subprocess.run(command, check=False).returncode == 0:
         return
     # Debian ships Python without the module that makes environments.
     if os.geteuid() == 0 and shutil.which("apt-get"):
         version = f"python{sys.version_info[0]}.{sys.version_info[1]}-venv"
         run(["apt-get", "install", "--yes", "--no-install-recommends", version])
-        run([*command[:3], "--clear", str(venv)])
+        run(command)
         return
     sys.exit("cannot make a virtual environment: install your system's python3-venv package")
 

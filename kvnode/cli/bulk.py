@@ -161,5 +161,6 @@ async def _store(kv: KvnodeClient, items: Sequence[Item]) -> None:
             async with asyncio.TaskGroup() as group:
                 for _ in range(min(AT_A_TIME, len(items))):
                     group.create_task(work())
-        except* KvnodeError as failed:
+        except ExceptionGroup as failed:
+            # Not ``except*``: before Python 3.11.4, an error raised there is wrapped in a new group.
             raise failed.exceptions[0] from None

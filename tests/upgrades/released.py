@@ -24,6 +24,13 @@ def versions() -> list[str]:
     return sorted(names, key=lambda version: [int(part) for part in version.split(".")])
 
 
+def extract(archive: Path, target: Path) -> None:
+    """Unpack an archive from this repository. Extraction filters need Python 3.11.4."""
+    with tarfile.open(archive) as opened:
+        opened.extraction_filter = getattr(tarfile, "data_filter", None)
+        opened.extractall(target)
+
+
 @cache
 def tree(version: str = FIRST) -> Path:
     """Where a release lies unpacked: the folders ``kvnode`` and ``helm`` of its source."""
@@ -34,8 +41,7 @@ def tree(version: str = FIRST) -> Path:
     if not place.exists():
         _UNPACKED.mkdir(parents=True, exist_ok=True)
         beside = Path(tempfile.mkdtemp(dir=_UNPACKED))
-        with tarfile.open(archive) as opened:
-            opened.extractall(beside, filter="data")
+        extract(archive, beside)
         try:
             beside.rename(place)
         except OSError:  # another test was quicker

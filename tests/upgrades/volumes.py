@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import json
-import tarfile
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +16,7 @@ import aiohttp
 
 from tests.chaos.processes import Cluster, Node
 from tests.ports import free_ports
+from tests.upgrades.released import extract
 
 FOLDER: Final = Path(__file__).parent / "volumes"
 FLAGS: Final = (
@@ -85,8 +85,7 @@ def names() -> list[str]:
 
 def unpack(name: str, place: Path) -> None:
     """Into one folder per node, as ``Node.directory`` has it."""
-    with tarfile.open(FOLDER / f"{name}.tar.xz") as archive:
-        archive.extractall(place, filter="data")
+    extract(FOLDER / f"{name}.tar.xz", place)
 
 
 def nodes_on(place: Path, record: Record, environment: dict[str, str]) -> list[Node]:

@@ -1,0 +1,40 @@
+"""``scripts/install.py`` picks a supported Python, or says which versions are supported."""
+
+import importlib.util
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.specifiers import SpecifierSet
+
+ROOT = Path(__file__).parent.parent
+
+
+@pytest.fixture
+def install():
+    spec = importlib.util.spec_from_file_location("install", ROOT / "scripts/install.py")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def test_supported_versions_match_the_package_metadata(install):
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    allowed = SpecifierSet(project["requires-python"])
+    assert sorted(install.SUPPORTED) == [(3, n) for n in range(30) if f"3.{n}" in allowed]
+
+
+def test_interpreter_that_does_not_run_is_skipped(install, tmp_path, monkeypatch):
+    shim = tmp_path / "python3.14"
+    shim.write_text("#!/bin/sh\nexit 127\n")
+    shim.chmod(0o755)
+    (tmp_path / "python3.11").symlink_to(sys.executable)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert install.find_supported_python() == str(tmp_path / "python3.11")
+
+
+def test_error_names_the_supported_range(install, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(SystemExit, match=r"needs Python 3\.11 to 3\.14"):
+        install.find_supported_python()
