@@ -112,14 +112,16 @@ def make_venv(venv: Path) -> None:
         == 0
     ):
         return
-    command = [sys.executable, "-m", "venv", "--clear", str(venv)]
+    if (venv / "pyvenv.cfg").exists():
+        shutil.rmtree(venv)
+    command = [sys.executable, "-m", "venv", str(venv)]
     if subprocess.run(command, check=False).returncode == 0:
         return
     # Debian ships Python without the module that makes environments.
     if os.geteuid() == 0 and shutil.which("apt-get"):
         version = f"python{sys.version_info[0]}.{sys.version_info[1]}-venv"
         run(["apt-get", "install", "--yes", "--no-install-recommends", version])
-        run(command)
+        run([*command[:3], "--clear", str(venv)])
         return
     sys.exit("cannot make a virtual environment: install your system's python3-venv package")
 

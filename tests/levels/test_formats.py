@@ -12,19 +12,20 @@ from kvnode import levels
 from kvnode.levels import LEVEL, RELEASES, as_written, is_touched, level_of, since
 from tests.levels.formats import FILE, found
 
-VERSION_0_1_0 = "097a04301ae12bf1"
-"""Of the lines of level 0. They are what version 0.1.0 understands, so this never changes."""
+RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a"}
+"""The digest of the lines of each released feature level. These lines never change."""
 
 
 def test_everything_new_has_a_level() -> None:
     """Here because of something new? ``kvnode.levels`` says in its first lines how to add it."""
     known = FILE.read_text().splitlines()
     now = found()
-    frozen = [line for line in known if line.startswith("0 ")]
-    assert sha256("\n".join(frozen).encode()).hexdigest()[:16] == VERSION_0_1_0
+    for level, digest in RELEASED_DIGESTS.items():
+        frozen = [line for line in known if line.startswith(f"{level} ")]
+        assert sha256("\n".join(frozen).encode()).hexdigest()[:16] == digest
     unknown = [line for line in now if line not in known]
-    undeclared = [line for line in unknown if line.startswith("0 ")]
-    assert not undeclared, "version 0.1.0 does not know these: declare their level"
+    undeclared = [line for line in unknown if int(line.split()[0]) in RELEASED_DIGESTS]
+    assert not undeclared, f"no release knows these: declare them with level {LEVEL}"
     assert not unknown, "add these lines to tests/levels/formats.txt"
     gone = [line for line in known if line not in now]
     assert not gone, "volumes and peers still have these"

@@ -10,11 +10,15 @@ import inspect
 import json
 import sys
 from collections.abc import Iterator
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import yaml
+
+PUBLIC_MODULES = ("kvnode.client", "kvnode.errors", "kvnode.replicated")
 
 
 def http(tree: Path) -> Iterator[str]:
@@ -103,12 +107,9 @@ def settings() -> Iterator[str]:
 
 
 def python() -> Iterator[str]:
-    """What ``kvnode.client`` and ``kvnode.errors`` offer, with parameters, attributes and bases."""
-    import kvnode.client
-    import kvnode.errors
-
+    """The names in the public modules, with their parameters, attributes and base classes."""
     yield "kvnode.__version__"
-    for module in (kvnode.client, kvnode.errors):
+    for module in (import_module(name) for name in PUBLIC_MODULES if find_spec(name)):
         for name in _public(module):
             yield from _described(getattr(module, name), f"{module.__name__}.{name}")
 

@@ -17,10 +17,11 @@ from pathlib import Path
 from tests.chaos.processes import Node, running
 from tests.upgrades import released
 from tests.upgrades.compare import differences
-from tests.upgrades.volumes import FLAGS, FOLDER, Author, Record, ask, names, nodes_on, unpack
+from tests.upgrades.level_one import LevelOneAuthor
+from tests.upgrades.volumes import FOLDER, Author, Record, ask, names, nodes_on, unpack
 
 COMPACT = "--log-entries-max=20"
-RESTORED = ("/v1/kv/?recurse", "/kv/ttl/years?ttl", "/v1/session/list")
+AUTHORS = {"0.1.0": Author, "0.2.0": LevelOneAuthor}
 
 
 async def make(
@@ -31,7 +32,12 @@ async def make(
     if name in names():
         print(f"{name} is there")
         return
-    record = Record(version, [*FLAGS, *flags], [f"kvnode-{number}" for number in range(count)], [])
+    record = Record(
+        version,
+        [*AUTHORS[version].flags, *flags],
+        [f"kvnode-{number}" for number in range(count)],
+        [],
+    )
     environment = released.environment(version)
     with tempfile.TemporaryDirectory() as folder:
         async with running(nodes_on(Path(folder), record, environment)) as made:
@@ -40,7 +46,7 @@ async def make(
             absent = [node for node in made.nodes if node is not leader][:1]
             for node in absent:
                 node.kill()
-            author = Author(made, leader)
+            author = AUTHORS[version](made, leader)
             await author.write()
             if COMPACT in flags:
                 await made.until(lambda: _logged(leader, "log_compacted"), "the log is compacted")
@@ -84,19 +90,19 @@ async def make_snapshot(version: str) -> None:
     name = f"{version}-snapshot"
     if name in names():
         return
-    record = Record(version, list(FLAGS), ["kvnode-0"], [])
+    record = Record(version, list(AUTHORS[version].flags), ["kvnode-0"], [])
     environment = released.environment(version)
     with tempfile.TemporaryDirectory() as folder:
         async with running(nodes_on(Path(folder), record, environment)) as made:
             leader = await made.leader()
             await made.ready()
-            author = Author(made, leader)
+            author = AUTHORS[version](made, leader)
             await author.write()
             async with made.session.get(f"{leader.url}/v1/snapshot") as answer:
                 assert answer.status == 200
                 (FOLDER / f"{name}.snap").write_bytes(await answer.read())
             record.exchanges = [
-                exchange for exchange in author.exchanges if exchange.target in RESTORED
+                exchange for exchange in author.exchanges if exchange.target in author.archived
             ]
             for exchange in record.exchanges:  # a restore has an index of its own
                 for header in [name for name in exchange.headers if name.endswith("Index")]:

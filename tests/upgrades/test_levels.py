@@ -8,13 +8,17 @@ from typing import Any
 
 import pytest
 
-from kvnode.levels import LEVEL
+from kvnode.levels import LEVEL, RELEASES
 from tests.chaos.processes import Cluster, Node, cluster
 from tests.upgrades import released
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
 
-OLD = released.environment()
+REJECTIONS = {
+    "0.1.0": "data format 2; this version of kvnode reads 1",
+    "0.2.0": "data of feature level 2, which only kvnode newer than 0.2.0 understands",
+}
+"""The error with which each release rejects a data directory of the current feature level."""
 
 
 async def ask(made: Cluster, node: Node, method: str, path: str) -> tuple[int, str]:
@@ -37,10 +41,14 @@ async def replace(made: Cluster, node: Node) -> None:
     await made.ready()
 
 
-async def test_the_newer_version_is_used_once_all_have_it_and_an_older_one_harms_nothing(
-    tmp_path: Path,
+@pytest.mark.parametrize("version", released.versions())
+async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejected(
+    version: str, tmp_path: Path
 ) -> None:
-    async with cluster(tmp_path, environment=OLD) as made:
+    old = released.environment(version)
+    (old_level,) = (level for level, release in RELEASES.items() if release == version)
+    too_old = f"kvnode-0 runs kvnode {version}"
+    async with cluster(tmp_path, environment=old) as made:
         await made.ready()
         first, *others = made.nodes
         for number, node in enumerate(others, 1):
@@ -53,13 +61,13 @@ async def test_the_newer_version_is_used_once_all_have_it_and_an_older_one_harms
 
             await made.until(is_seen, "everybody has introduced itself")
             found = await upgrade(made, node)
-            assert (found["level"], found["next_level"]) == (0, LEVEL)
-            assert "kvnode-0 runs kvnode 0.1.0" in found["waiting_for"]
+            assert (found["level"], found["next_level"]) == (old_level, LEVEL)
+            assert too_old in found["waiting_for"]
             status, text = await ask(made, node, "POST", "/upgrade/finalize")
             assert status == 409, text
-            assert "kvnode-0 runs kvnode 0.1.0" in text
+            assert too_old in text
         await replace(made, first)
-        assert (await upgrade(made, first))["level"] == 0, "it was to wait for an operator"
+        assert (await upgrade(made, first))["level"] == old_level, "it was to wait for an operator"
 
         async def is_final() -> bool:
             return (await ask(made, first, "POST", "/upgrade/finalize"))[0] == 200
@@ -76,12 +84,12 @@ async def test_the_newer_version_is_used_once_all_have_it_and_an_older_one_harms
         assert first.stop() == 0
         before = (first.data / "identity.json").read_bytes()
         flags, first.flags = first.flags, first.flags[:-1]
-        first.environment = dict(OLD)
+        first.environment = dict(old)
         first.start()
         assert first.process is not None
         assert first.process.wait(30) == 1
         (said,) = first.events("node_cannot_start")
-        assert "data format 2; this version of kvnode reads 1" in said["error"]
+        assert REJECTIONS[version] in said["error"]
         assert (first.data / "identity.json").read_bytes() == before
 
         # On an empty volume it is told by the others, and waits.
@@ -90,7 +98,7 @@ async def test_the_newer_version_is_used_once_all_have_it_and_an_older_one_harms
 
         async def is_told() -> bool:
             _, text = await ask(made, first, "GET", "/health/ready")
-            return "does not let this node in yet: kvnode-0 runs kvnode 0.1.0" in text
+            return f"does not let this node in yet: {too_old}" in text
 
         async def is_told_or_starting() -> bool:
             try:

@@ -34,7 +34,9 @@ def test_a_kept_release_runs_as_itself(version: str) -> None:
         text=True,
         check=True,
     )
-    assert found.stdout.split() == [version, str(tree(version) / "kvnode" / "__init__.py")]
+    reported, path = found.stdout.split()
+    assert reported.removesuffix("-dev") == version  # 0.2.0 was released with that suffix
+    assert path == str(tree(version) / "kvnode" / "__init__.py")
 
 
 _LOAD = """import inspect, io, sys

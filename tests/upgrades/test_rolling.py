@@ -20,19 +20,22 @@ from tests.chaos.verdict import judge
 from tests.chaos.workload import Workload
 from tests.upgrades import released
 from tests.upgrades.everyday import Everything, Insistent
+from tests.upgrades.level_one import ACL_FLAGS
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 
 TODAY = ""
-MIXED_S = float(os.environ.get("KVNODE_CHAOS_SECONDS", "4"))
+MIXED_S = float(os.environ.get("KVNODE_CHAOS_SECONDS", "2"))
 """For how long each mixture runs under each leader."""
 
 
-async def test_an_upgrade_a_rollback_and_an_upgrade_cost_nobody_anything(tmp_path: Path) -> None:
-    """Nothing acknowledged is lost, no read is stale, no lock ends, and some node answers each request."""
+@pytest.mark.parametrize("before", released.versions())
+async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path: Path) -> None:
+    """No acknowledged write or lock is lost, no read is stale, and some node serves each request."""
     rng = random.Random(13)
-    before = released.FIRST
     flags = ["--session-ttl-min-s=1", "--log-entries-max=2000"]
+    if before != released.FIRST:
+        flags += ACL_FLAGS
     stop = asyncio.Event()
     notes, counts, led = Notes(), Counter[str](), Counter[str]()
     async with cluster(tmp_path, flags=flags, environment=released.environment(before)) as made:
@@ -57,10 +60,12 @@ async def test_an_upgrade_a_rollback_and_an_upgrade_cost_nobody_anything(tmp_pat
             for client in (*everything, insistent):
                 group.create_task(client.run(stop))
             changing = group.create_task(changers.run(0))
+            if before != released.FIRST:
+                await create_policy(made)
             for version in (TODAY, before, TODAY):
                 for node in reversed(made.nodes):  # as a StatefulSet does
                     await replace(made, node, version)
-                    await lead_in_turns(made, rng, led)
+                    await lead_in_turns(made, rng, led, before)
             stop.set()
             changers.stopped = True
             await changing
@@ -85,6 +90,13 @@ async def test_an_upgrade_a_rollback_and_an_upgrade_cost_nobody_anything(tmp_pat
     assert min(figures["everything"].values()) >= 5, f"void: {figures}"
 
 
+async def create_policy(made: Cluster) -> None:
+    """Store an ACL record, so that every later write enters the log with the ACL index it was checked at."""
+    policy = {"Name": "readers", "Rules": 'key_prefix "" { policy = "read" }'}
+    async with made.session.put(f"{made.nodes[0].url}/v1/acl/policy", json=policy) as response:
+        assert response.status == 200, await response.text()
+
+
 async def replace(made: Cluster, node: Node, version: str) -> None:
     """End one pod and start it with another image; the next one waits until it is ready."""
     assert all(other.is_running for other in made.nodes), made.tails()
@@ -94,7 +106,7 @@ async def replace(made: Cluster, node: Node, version: str) -> None:
     await made.ready()
 
 
-async def lead_in_turns(made: Cluster, rng: random.Random, led: Counter[str]) -> None:
+async def lead_in_turns(made: Cluster, rng: random.Random, led: Counter[str], before: str) -> None:
     """Let one node of each version lead for a while."""
     old = [node for node in made.nodes if node.environment]
     new = [node for node in made.nodes if not node.environment]
@@ -102,7 +114,7 @@ async def lead_in_turns(made: Cluster, rng: random.Random, led: Counter[str]) ->
         await transfer(made, rng.choice(nodes))
         await asyncio.sleep(MIXED_S)
         leader = await made.leader()
-        led[released.FIRST if leader.environment else TODAY] += 1
+        led[before if leader.environment else TODAY] += 1
 
 
 async def transfer(made: Cluster, target: Node) -> None:

@@ -11,12 +11,16 @@ import msgpack
 import pytest
 
 from kvnode.replica.codec import encode
+from kvnode.store.acl import AclPut, AclWrite, Permitted
 from kvnode.store.commands import Command
-from kvnode.store.control import AutopilotSet, EventFire
+from kvnode.store.control import AutopilotSet, EventFire, RaiseLevel
 from kvnode.store.extensions import KvAdd, KvCopy
 from kvnode.store.history import TrimHistory
 from kvnode.store.kv import KvDeleteTree, KvSet
 from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.registry import Register
+from kvnode.store.registry_records import AnyRecord, Check, CheckDefinition, Node, Service
+from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.everything import entries
 from tests.upgrades import released
 
@@ -69,12 +73,46 @@ def long(history_bytes: int) -> Log:
     return list(enumerate(first, 1))
 
 
-def write_logs(path: Path) -> None:
+def level_one() -> Log:
+    """Commands that 0.2.0 added, and records that it accepted but that exceed today's API limits."""
+    tags = tuple(f"tag-{number}" for number in range(5000))
+    service = Service("n1", "web", "w" * 5000, tags, meta=(("k", "v" * 70_000),))
+    checks = tuple(
+        Check(
+            "n1",
+            f"check-{number}",
+            "c",
+            service_id="web",
+            definition=CheckDefinition(tcp_use_tls=True),
+        )
+        for number in range(100)
+    )
+    reserved = Check("n1", "_node_maintenance", "c", service_id="web")
+    commands: list[Command] = [
+        RaiseLevel(1),
+        AclWrite(0, (AclPut("policy", "p", b"{}"),)),
+        Permitted(2, KvSet(b"a", b"permitted")),
+        AclWrite(2, (AclPut("query", "q", b"{}"),)),
+        Permitted(2, KvSet(b"a", b"checked before the query was written")),
+        AclWrite(2, (), (("policy", "p"),)),
+        AclWrite(4, (), (("policy", "p"),)),
+        Register("n1", Node("", "n1", "192.0.2.1"), service, checks),
+        Register("n1", None, service._replace(tags=tags * 2), (reserved,)),
+        Txn((TxnOp(Verb.SET, b"", record=AnyRecord(service=service)), TxnOp(Verb.GET_TREE, b"")), 1 << 20),
+        Txn((TxnOp(Verb.SET, b"b", b"2"), TxnOp(Verb.GET_TREE, b"")), 1),
+        SessionCreate(f"{1:036}", "s" * 66_000, "n1", 10**9, 1, "", 0, (), ()),
+    ]  # fmt: skip
+    return list(enumerate(commands, 1))
+
+
+def write_logs(path: Path, version: str) -> None:
     """Store each log with its name and the sizes of its batches."""
     rng = random.Random(0)
     sizes = [rng.randint(1, 40) for _ in range(ENTRIES)]
     logs = [(f"seed {seed}", sizes, drawn(seed)) for seed in range(SEEDS)]
     logs += [(f"long {size}", [999] * MANY, long(size)) for size in (200_000, 1 << 30)]
+    if version != released.FIRST:
+        logs.append(("level 1", sizes, level_one()))
     packed = [
         (name, sizes, [encode(command) if command is not None else None for _, command in log])
         for name, sizes, log in logs
@@ -99,7 +137,7 @@ def outcomes(tree: Path, logs: Path) -> list[str]:
 def test_a_log_gives_the_same_results_records_and_digests(version: str, tmp_path: Path) -> None:
     """Else a member would be taken for damaged in the middle of an upgrade, and stop."""
     logs = tmp_path / "logs"
-    write_logs(logs)
+    write_logs(logs, version)
     before, now = outcomes(released.tree(version), logs), outcomes(released.ROOT, logs)
     assert len(now) > 20
     assert now == before

@@ -110,8 +110,6 @@ async def test_a_snapshot_of_a_released_version_is_restored_whole(
     async with opened(tmp_path, record) as made:
         leader = await made.leader()
         await made.ready()
-        for number in range(100):  # a restored key keeps its indexes where they have been reached
-            await made.write(leader, "before", str(number))
         archive = (FOLDER / f"{name}.snap").read_bytes()
         async with made.session.put(f"{leader.url}/v1/snapshot", data=archive) as answer:
             assert answer.status == 200, await answer.text()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+from collections.abc import Container
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -49,7 +50,9 @@ class Exchange:
     sent: str = ""
     idempotency_key: str = ""
     node: str = ""
-    """Who was asked."""
+    """The node that received the request."""
+    token: str = ""
+    """The ACL token of the request. Without one, the node uses its default token."""
 
 
 @dataclass
@@ -112,6 +115,8 @@ async def ask(made: Cluster, exchange: Exchange) -> Exchange:
     """Send a request (again), and return it with the answer of now."""
     node = next(node for node in made.nodes if node.name == exchange.node)
     headers = {"Idempotency-Key": exchange.idempotency_key} if exchange.idempotency_key else {}
+    if exchange.token:
+        headers["X-Consul-Token"] = exchange.token
     async with made.session.request(
         exchange.method, node.url + exchange.target, data=exchange.sent.encode(), headers=headers
     ) as answer:
@@ -130,7 +135,11 @@ def _readable(body: bytes, answer: aiohttp.ClientResponse) -> Any:
 
 
 class Author:
-    """Writes one of everything that a volume of 0.1.0 can hold."""
+    """Writes one record of every kind that a volume of 0.1.0 can hold."""
+
+    flags: tuple[str, ...] = FLAGS
+    archived: tuple[str, ...] = ("/v1/kv/?recurse", "/kv/ttl/years?ttl", "/v1/session/list")
+    """The reads whose responses a restored snapshot archive must reproduce."""
 
     def __init__(self, made: Cluster, node: Node) -> None:
         self._made = made
@@ -271,6 +280,13 @@ class Author:
             "/v1/operator/autopilot/configuration",
         ]
         for target in targets:
-            answered = await ask(self._made, Exchange("GET", target, node=self._node.name))
-            assert answered.status in (200, 404), answered
-            self.exchanges.append(answered)
+            await self._record(target)
+
+    async def _record(
+        self, target: str, token: str = "", statuses: Container[int] = (200, 404)
+    ) -> None:
+        """Send a GET request and keep its response."""
+        request = Exchange("GET", target, node=self._node.name, token=token)
+        exchange = await ask(self._made, request)
+        assert exchange.status in statuses, exchange
+        self.exchanges.append(exchange)
