@@ -76,7 +76,7 @@ class ChangeTimes:
         """
         asked_at = self._clock()
         await wait_for(partial(self._replica.read, Consistency.DEFAULT))
-        index, marks = self._replica.store.applied_index, self._marks
+        index, marks = self._replica.store.data_index, self._marks
         if marks and marks[-1].applied == index:
             marks[-1] = marks[-1]._replace(left_at=asked_at)
             return
@@ -88,7 +88,7 @@ class ChangeTimes:
         """Return about when an index was committed, in seconds since 1970; None: it is not known."""
         marks, now = self._marks, self._clock()
         at = bisect_left(marks, index, key=attrgetter("applied"))
-        if at == 0 or index > self._replica.store.applied_index:
+        if at == 0 or index > self._replica.store.data_index:
             return None
         reached_at = marks[at].reached_at if at < len(marks) else now
         unsure_s = reached_at - marks[at - 1].left_at

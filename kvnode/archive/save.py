@@ -63,7 +63,7 @@ def save_state(
         datacenter: Its name, which Consul keeps with every node.
     """
     running = hashlib.sha256()
-    parts = [pack({b"LastIndex": view.meta.applied_index, **_header(view)})]
+    parts = [pack({b"LastIndex": view.meta.data_index, **_header(view)})]
     size = records = 0
     gathered = len(parts[0])
     for record in _records(view, datacenter):
@@ -74,7 +74,7 @@ def save_state(
             size += _write(parts, target, running.update, go_on)
             parts, gathered = [], 0
     size += _write(parts, target, running.update, go_on)
-    return Saved(size, running.digest(), view.meta.applied_index, records)
+    return Saved(size, running.digest(), view.meta.data_index, records)
 
 
 def _write(

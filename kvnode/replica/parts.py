@@ -146,10 +146,10 @@ class Parts(Node):
         )
         recovery = recover(recovered, journal, engines, snapshots)
         self.store = recovery.store
-        self.watches = Watches(settings.watchers_max, self.store.applied_index)
-        self.session_watches = Watches(settings.watchers_max, self.store.applied_index)
-        self.registry_watches = Watches(settings.watchers_max, self.store.applied_index)
-        self.event_watches = Watches(settings.watchers_max, self.store.applied_index)
+        self.watches = Watches(settings.watchers_max, self.store.data_index)
+        self.session_watches = Watches(settings.watchers_max, self.store.data_index)
+        self.registry_watches = Watches(settings.watchers_max, self.store.data_index)
+        self.event_watches = Watches(settings.watchers_max, self.store.data_index)
         self.raft = self._make_raft(
             recovery.hard_state, recovery.base, recovery.entries, Index(self.store.applied_index)
         )
@@ -256,7 +256,10 @@ class Parts(Node):
         )
         propose_now = self.dispatcher.propose_now
         self.check_timers = CheckTimers(
-            self.store, self.leader_clock, propose_now, lambda: self.watches.settled
+            self.store,
+            self.leader_clock,
+            propose_now,
+            lambda: self.watches.settled - self.store.meta.index_offset,
         )
         self.dispatcher.on_report = self.check_timers.appended
         self.registrar = Registrar(self, self.leader_clock, self.book, propose_now)
@@ -432,7 +435,7 @@ class Parts(Node):
 
     def _wake_watchers(self) -> None:
         """Call everybody whom the changes noted by now concern."""
-        self.watches.wake(self.store.applied_index)
+        self.watches.wake(self.store.data_index)
         self.session_watches.wake()
         self.registry_watches.wake()
         self.event_watches.wake()

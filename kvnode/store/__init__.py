@@ -23,8 +23,9 @@ Invariants
       stops the node (RC-29, RC-75).
     - Results, records and digest depend on the entries alone: no clock, no chance, no set order, and
       not on where batches begin and end (RC-28).
-    - Indexes come from the log: ``create_index <= modify_index <= kv_index <= applied_index``. A write
-      that changes nothing moves none of them and is told to no listener.
+    - Clients see *data indexes*: the log index of an entry plus an offset that only a restore raises.
+      ``create_index <= modify_index <= kv_index <= data_index``. A write that changes nothing moves none
+      of them and notifies no listener.
     - A key is locked by a session that exists, and is let go in the very entry that ends it. A lock that
       stands in the log behind the end of a session, and was proposed without knowing of it, is refused
       while there is a lock-delay (RC-62).

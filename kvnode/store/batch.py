@@ -133,6 +133,7 @@ class Batch:
         "history_floor",
         "history_limit",
         "history_rows",
+        "index_offset",
         "instances",
         "kv_index",
         "overlay",
@@ -169,6 +170,7 @@ class Batch:
             self.history_bytes,
             self.history_base,
             self.history_limit,
+            self.index_offset,
         ) = meta
         self._history_stop = 2 * self.history_limit
         self.changes: list[Change] = []

@@ -34,7 +34,7 @@ def apply_entries(
 
     Args:
         batch: Takes the changes.
-        entries: Index and command.
+        entries: Log index and command. Handlers and results get the data index instead.
         expected: The index of the first one without a result.
         results: Get one for each.
         digests: Gets the digest after each, at its index modulo the length of this list.
@@ -47,6 +47,7 @@ def apply_entries(
         InvariantBroken: See ``Store.apply_batch``.
     """
     kept = len(digests)
+    offset = batch.index_offset
     for position in range(len(results), min(len(entries), len(results) + SHORT_AT_ONCE)):
         if len(batch.overlay) > rows_max:
             break
@@ -55,13 +56,13 @@ def apply_entries(
             raise InvariantBroken(f"entry {index} cannot be applied after {expected - 1}")
         expected += 1
         if command is None:
-            results.append(Result(True, index))
+            results.append(Result(True, index + offset))
         else:
             handler = HANDLERS.get(type(command))
             if handler is None:
                 raise InvariantBroken(f"entry {index} holds an unknown command: {command!r}")
             try:
-                done = handler(batch, index, command)
+                done = handler(batch, index + offset, command)
             except UNSTORABLE as error:
                 raise unstorable(index, command, error) from error
             if not isinstance(done, Result):

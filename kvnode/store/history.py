@@ -141,7 +141,7 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
 
 def floor(meta: Meta) -> int:
     """Return the index above which every change is known; without recording the applied one."""
-    return meta.history_floor if meta.recording else meta.applied_index
+    return meta.history_floor if meta.recording else meta.data_index
 
 
 def check_known(meta: Meta, index: int) -> None:
@@ -151,8 +151,8 @@ def check_known(meta: Meta, index: int) -> None:
         Compacted: The changes behind it are not kept any more, or it lies in the future.
     """
     lowest = floor(meta)
-    if not lowest <= index <= meta.applied_index:
-        raise Compacted(index, lowest, meta.applied_index)
+    if not lowest <= index <= meta.data_index:
+        raise Compacted(index, lowest, meta.data_index)
 
 
 def changes(
@@ -183,7 +183,7 @@ def changes(
     position = since
     read = size = 0
     complete = whole = True
-    with closing(engine.scan(start, change_stop(meta.applied_index))) as found:
+    with closing(engine.scan(start, change_stop(meta.data_index))) as found:
         for raw, _ in found:
             index, key = decode_change_key(raw)
             if read >= rows_max or size >= bytes_max:
@@ -201,7 +201,7 @@ def changes(
         position, complete = Position(last.index, last.key), False
         whole = rows[len(told)].index != last.index
     elif complete:
-        position = Position(meta.applied_index, None)
+        position = Position(meta.data_index, None)
     # What an entry made and removed again was never there.
     seen = tuple([change for change in told if change.old is not None or change.new is not None])
     return Changes(seen, position, complete, whole)

@@ -81,7 +81,7 @@ class PreparedEntry(ABC):
 
     Attributes:
         command: What is prepared.
-        at: Index of the entry.
+        at: Log index of the entry.
         keys: How many are to be deleted, or released; counted while it is prepared.
         steps: The work. Whoever has time does some of it, but nobody once the entry ``is_due``.
         is_ready: Whether all of it is done.
@@ -91,6 +91,7 @@ class PreparedEntry(ABC):
     __slots__ = (
         "_before",
         "_engine",
+        "_index",
         "_rows",
         "_snapshot",
         "_written",
@@ -107,6 +108,8 @@ class PreparedEntry(ABC):
         assert at > meta.applied_index, "the entry is applied already"
         self.command = command
         self.at = at
+        self._index = at + meta.index_offset
+        """Data index of the entry."""
         self.keys = 0
         self.is_ready = self.is_due = False
         self._engine = engine
@@ -153,7 +156,7 @@ class PreparedEntry(ABC):
 
         ``named``: raw keys that the entry may write besides. Their history has to be in the batch itself.
         """
-        if (index, command) != (self.at, self.command) or batch.prepared_rows is not None:
+        if (index, command) != (self._index, self.command) or batch.prepared_rows is not None:
             return None
         self.is_due = True
         if not self.is_ready:
@@ -168,14 +171,14 @@ class PreparedEntry(ABC):
     @property
     def _is_recorded(self) -> bool:
         """Whether what was prepared holds the history of its keys."""
-        return self._written.recording and self._written.history_floor < self.at
+        return self._written.recording and self._written.history_floor < self._index
 
     def is_spoilt(self, batch: Batch) -> bool:
         """Whether the entry went on to write more than the history has room for. What was prepared cannot be
         taken back, so the entry has to be applied once more, without it.
         """
         is_used = batch.prepared_rows is not None
-        return is_used and self._is_recorded and batch.history_floor >= self.at
+        return is_used and self._is_recorded and batch.history_floor >= self._index
 
     def free(self) -> Steps[None]:
         """Free the rows in steps, once the entry is applied."""
@@ -208,7 +211,7 @@ class PreparedTree(PreparedEntry):
         written = self._written
         if written.recording:  # nothing could be taken back later
             written.read_from(self._snapshot)
-            yield from written.make_room(self.at, *self._range)
+            yield from written.make_room(self._index, *self._range)
             written.read_from(self._engine)
         rows = self._deleting()
         first = next(rows, None)
@@ -219,7 +222,7 @@ class PreparedTree(PreparedEntry):
         written = self._written
         with closing(self._snapshot.scan(*self._range)) as rows:
             while some := list(islice(rows, _ROWS_AT_ONCE)):
-                self.keys += finish(delete_rows(written, self.at, some))
+                self.keys += finish(delete_rows(written, self._index, some))
                 self._history_bytes += sum(_history_bytes(raw, old) for raw, old in some)
                 done, written.overlay = written.overlay, {}
                 yield from done.items()
@@ -235,7 +238,7 @@ class PreparedTree(PreparedEntry):
 
     def _correct(self, batch: Batch) -> Steps[int]:
         """Correct the keys that have changed, and return how many were deleted."""
-        index = self.at
+        index = self._index
         batch.read_from(_Without(self._engine, *self._range))
         if batch.recording and not self._is_recorded:
             yield from batch.begin_anew(index)
@@ -264,7 +267,7 @@ class PreparedTree(PreparedEntry):
         if self._is_recorded:
             rows = [(raw, self._engine.get(raw)) for raw in self._changed]
             return (
-                batch.history_floor < self.at
+                batch.history_floor < self._index
                 and size + sum(_history_bytes(raw, row) for raw, row in rows if row) <= stop
             )
         before = self._before
@@ -285,12 +288,12 @@ class PreparedCommand(PreparedEntry):
         self._read = _Read(self._snapshot, engine)
         self._changed: set[bytes] = set()
         """Raw keys that were written since."""
-        self._result = Result(None, at)
+        self._result = Result(None, self._index)
 
     def _compute(self) -> Steps[Iterable[Write] | None]:
         written = self._written
         written.read_from(self._read)
-        done = HANDLERS[type(self.command)](written, self.at, self.command)
+        done = HANDLERS[type(self.command)](written, self._index, self.command)
         self._result = done if isinstance(done, Result) else (yield from done)
         self.keys = len(written.changes)
         written.read_from(self._engine)

@@ -88,7 +88,7 @@ ACL: Final = b"A"
 RESTORE: Final = b"w"
 """What a restore has staged, and which one was the last: see ``kvnode.store.restore``. Without marks."""
 
-LEVELS: Final = {"ACL": 1}
+LEVELS: Final = {"ACL": 1, "META_OFFSET_VERSION": 2}
 """See ``kvnode.levels``."""
 
 MARKED: Final = frozenset(
@@ -150,6 +150,9 @@ LOCK_DELAY_MAX_NS: Final = 60_000_000_000
 
 META_VERSION: Final = 3
 _META: Final = Struct("<BQQQQQ16sQQBQQQQQ")
+META_OFFSET_VERSION: Final = 4
+"""Version of a meta record that ends with a non-zero ``index_offset``."""
+_META_WITH_OFFSET: Final = Struct(_META.format + "Q")
 _LENGTH: Final = Struct("<I")
 _ORDER: Final = Struct(">Q")
 _INDEX_MAX: Final = (1 << 64) - 1
@@ -219,7 +222,7 @@ class Meta(NamedTuple):
     """What the store knows about itself; written in every engine batch (RC-6)."""
 
     applied_index: int = 0
-    """Index of the last applied entry; 0 before the first."""
+    """Log index of the last applied entry; 0 before the first. All other indexes here are data indexes."""
     kv_index: int = 0
     """Index of the last change to any key; 0 when there never was one."""
     tombstones_index: int = 0
@@ -247,6 +250,13 @@ class Meta(NamedTuple):
     history_limit: int = HISTORY_LIMIT
     """Bytes to which the leader trims. Twice as many there are never: what would not fit is not recorded,
     and the window begins anew behind it."""
+    index_offset: int = 0
+    """Added to the log index of an entry to get its data index. A restore raises it, and nothing lowers it."""
+
+    @property
+    def data_index(self) -> int:
+        """Index of the last applied entry as clients see it, and as records and results store it."""
+        return self.applied_index + self.index_offset
 
 
 def find(
@@ -502,9 +512,11 @@ def decode_order_key(raw: bytes) -> tuple[int, bytes]:
 
 
 def encode_meta(meta: Meta) -> bytes:
-    """Build the meta record."""
+    """Encode the meta record. Without an index offset, the format is the one that all releases read."""
     digest = meta.digest.to_bytes(MARK_BYTES, "big")
-    return _META.pack(META_VERSION, *meta[:5], digest, *meta[6:])
+    if meta.index_offset:
+        return _META_WITH_OFFSET.pack(META_OFFSET_VERSION, *meta[:5], digest, *meta[6:])
+    return _META.pack(META_VERSION, *meta[:5], digest, *meta[6:-1])
 
 
 def decode_meta(record: bytes) -> Meta:
@@ -513,13 +525,16 @@ def decode_meta(record: bytes) -> Meta:
     Raises:
         CorruptLog: It is of no known version, or says what cannot be.
     """
-    if len(record) != _META.size or record[0] != META_VERSION:
+    has_offset = len(record) == _META_WITH_OFFSET.size
+    layout = _META_WITH_OFFSET if has_offset else _META
+    version = META_OFFSET_VERSION if has_offset else META_VERSION
+    if len(record) != layout.size or record[0] != version:
         raise CorruptLog("the store's meta record has an unknown form")
-    fields = list(_META.unpack(record)[1:])
+    fields = list(layout.unpack(record)[1:])
     fields[5] = int.from_bytes(fields[5], "big")
     fields[8] = bool(fields[8])
     meta = Meta(*fields)
-    applied = meta.applied_index
+    applied = meta.data_index
     if (
         not meta.tombstones_index <= meta.kv_index <= applied
         or max(meta.session_index, meta.history_floor) > applied

@@ -107,7 +107,7 @@ class Result(NamedTuple):
     value: Value
     """The command's answer, see each command."""
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """The log index at which it was applied."""
+    """The data index at which it was applied, see ``Store.data_index``."""
     modify_index: int = 0
     """Of a command that wrote one key: its ModifyIndex afterwards; lower than ``index`` when the write was
     identical and changed nothing. 0 of all others."""

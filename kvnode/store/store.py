@@ -342,7 +342,7 @@ class Store:
         old = self.engine
         self.forget_prepared()
         self._open(engine)
-        index = self._meta.applied_index
+        index = self._meta.data_index
         anything: list[Change] = [KeyChange(index, b"", True), SessionChange(index, "", None)]
         anything += [EventFired(index), TtlChange(b"", 0, 0)]
         anything += [RegistryChange(index, b""), CheckChange(None)]
@@ -363,13 +363,22 @@ class Store:
 
     @property
     def applied_index(self) -> int:
-        """Index of the last applied entry; 0 before the first."""
+        """Log index of the last applied entry; 0 before the first. Compare it only with Raft's indexes."""
         return self._meta.applied_index
+
+    @property
+    def data_index(self) -> int:
+        """Index of the last applied entry as clients see it.
+
+        Records, results, changes and the history use data indexes. They equal log indexes until a restore
+        raises them above the indexes of its archive (``Meta.index_offset``).
+        """
+        return self._meta.data_index
 
     @property
     def moment(self) -> Moment:
         """What every answer made of the store now has in common."""
-        return Moment(self._meta.applied_index, self.viewer)
+        return Moment(self._meta.data_index, self.viewer)
 
     @property
     def registry_moment(self) -> Moment:
@@ -395,7 +404,7 @@ class Store:
         return f"{self._meta.digest:032x}"
 
     def digest_at(self, index: int) -> str | None:
-        """Return the digest as it was when ``index`` had been applied.
+        """Return the digest as it was when the log index ``index`` had been applied.
 
         None when that is not known: not applied yet, from before this process opened the store, or
         more than ``DIGESTS_KEPT`` entries ago.
@@ -476,7 +485,7 @@ class Store:
     def evaluate(self, command: Txn) -> TxnOutcome:
         """Run a transaction on the state of this moment and keep nothing of it."""
         batch = Batch(self.engine, self._meta)
-        return finish(txn_run.evaluate(batch, self._meta.applied_index + 1, command))
+        return finish(txn_run.evaluate(batch, self._meta.data_index + 1, command))
 
     # --- history ---------------------------------------------------------------------------
 

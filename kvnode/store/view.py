@@ -83,7 +83,7 @@ class View:
 
     def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
         """Run a transaction on this moment, in steps, and keep nothing of it."""
-        return evaluate(Batch(self, self.meta), self.meta.applied_index + 1, command)
+        return evaluate(Batch(self, self.meta), self.meta.data_index + 1, command)
 
     def page(self, prefix: bytes, separator: bytes, page: Page) -> PageWalk:
         """Walk over one page of the names under a prefix, see ``paging``; its index is ``meta.kv_index``."""

@@ -148,9 +148,9 @@ class Feeds:
         Raises:
             Compacted: The window does not reach back so far.
         """
-        if self._shared_at != store.applied_index or len(self._shared) >= _SHARED_MAX:
+        if self._shared_at != store.data_index or len(self._shared) >= _SHARED_MAX:
             self._shared.clear()
-            self._shared_at = store.applied_index
+            self._shared_at = store.data_index
         known = self._shared.get((since, prefix, store.viewer))
         if known is None:
             changes = store.changes(since, prefix, rows_max=_ROWS_MAX, bytes_max=_BYTES_MAX)
@@ -263,15 +263,15 @@ class _Feed:
         await wait_for(partial(feeds.replica.read, options.consistency))
         store = self._store()
         if point is None:
-            self.position = Position(store.applied_index, None)
+            self.position = Position(store.data_index, None)
             return
         self.position = point.position()
         if point.told >= 0:
             self._entry, self._entry_told = point.index, 0
-        if point.index <= store.applied_index:
+        if point.index <= store.data_index:
             check_known(store.meta, self.position.index)
         elif options.consistency is not Consistency.STALE:
-            raise Compacted(point.index, store.history_floor(), store.applied_index)
+            raise Compacted(point.index, store.history_floor(), store.data_index)
         # Else: a node that the client allows to be behind waits until it gets there.
 
     # -- the stream -------------------------------------------------------------------------------
@@ -331,7 +331,7 @@ class _Feed:
     def _read(self) -> Part | None:
         """Read on; None: this node is not even where the reader was."""
         store = self._store()
-        if self.position.index > store.applied_index:
+        if self.position.index > store.data_index:
             return None
         return self._feeds.read(store, self.position, self._prefix)
 
@@ -378,7 +378,7 @@ class _Feed:
         limit_s = self._feeds.settings.feed_initial_s
         deadline = time() + limit_s
         view = store.view()
-        self.position = Position(view.meta.applied_index, None)
+        self.position = Position(view.meta.data_index, None)
         gathered: list[bytes] = []
         size = 0
 
@@ -403,7 +403,7 @@ class _Feed:
             yield b"".join(gathered)
         except InvariantBroken:
             # The engine was swapped for a snapshot's meanwhile.
-            newest = store.applied_index
+            newest = store.data_index
             raise Compacted(self.position.index, newest, newest) from None
         finally:
             view.close()
@@ -411,7 +411,7 @@ class _Feed:
     async def _park(self) -> bytes:
         """Wait for a change under the prefix, or for the next heartbeat; return its text if it is."""
         feeds = self._feeds
-        if feeds.replica.store.applied_index > self.position.index:
+        if feeds.replica.store.data_index > self.position.index:
             # Applied while its client took what was read last: no watcher would be told of that.
             await feeds.wait_for_turn()
             return b""

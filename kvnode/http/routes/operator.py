@@ -291,7 +291,7 @@ class OperatorRoutes:
             status = self._replica.status()
             document = {
                 "Usage": {self._settings.datacenter: json.loads(listed.body)},
-                "Index": status.applied_index,
+                "Index": self._replica.store.data_index,
                 "LastContact": 0,
                 "KnownLeader": status.leader_id is not None,
                 "ConsistencyLevel": options.effective.decode(),

@@ -108,7 +108,7 @@ class RegistrationRoutes:
         self, answer: Callable[[Registry], Response | Write | Listing],
         store: Store, _view: ReadView, options: Options,
     ) -> Response | Write | Read | Listing:  # fmt: skip
-        if store.applied_index < self._written and options.consistency is Consistency.STALE:
+        if store.data_index < self._written and options.consistency is Consistency.STALE:
             return Read(options.fresh(), partial(self._look, answer))
         return answer(store.registry())
 

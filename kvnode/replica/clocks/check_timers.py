@@ -46,7 +46,7 @@ class CheckTimers:
             store: Where the checks are.
             clock: What their time is counted by.
             propose: Appends to the log at once.
-            told_index: Up to which entry ``changed`` was told of everything. The store may have applied
+            told_index: Up to which log index ``changed`` was told of everything. The store may have applied
                 more, since it tells of a large batch in several turns.
         """
         self._store = store

@@ -43,7 +43,7 @@ class LockDelays:
 
     def restart(self) -> None:
         """The store's state came from elsewhere: count from now."""
-        self._indexes, self._times = [self._store.applied_index], [self._time()]
+        self._indexes, self._times = [self._store.data_index], [self._time()]
 
     def ended(self, index: int) -> None:
         """A session ended at ``index``, as this node learns now."""
@@ -90,7 +90,7 @@ class LockDelays:
             The command, with the index up to which lock-delays were taken into account. Or, if a lock-delay
             runs, the answer to give without proposing it; for a transaction it names only the locks.
         """
-        index = self._store.applied_index
+        index = self._store.data_index
         if isinstance(command, Idempotent):
             # It may have been executed already, and then that is the answer: so the log decides.
             return command._replace(command=self._stamp(command.command))
@@ -119,4 +119,4 @@ class LockDelays:
         if not keys or not isinstance(command, (KvLock, KvPut, Txn)):
             return command
         running = any(map(self.is_running, keys))
-        return command._replace(as_of=0 if running else self._store.applied_index)
+        return command._replace(as_of=0 if running else self._store.data_index)

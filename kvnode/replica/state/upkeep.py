@@ -91,7 +91,7 @@ class Upkeep:
         self._compact(now)
         if self._node.raft.role is Role.LEADER:
             store = self._node.store
-            applied = store.applied_index
+            applied = store.data_index
             for command in (
                 self._tombstones.due(now, applied, store.reap_bound),
                 self._idempotency_keys.due(now, applied, store.idempotency_bound),
