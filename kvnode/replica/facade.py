@@ -228,8 +228,9 @@ class ReplicaFacade(Protocol):
         ...
 
     def await_restore_prepared(self, wait_s: float, done: Done[None]) -> None:
-        """Wait until every voter has built in the pieces of a restore, as far as it can be reached and tells,
-        and for ``wait_s`` at most. At the last entry everybody would wait for what is left. No errors.
+        """Wait up to ``wait_s`` until every reachable voter has prepared the staged pieces of a restore.
+
+        Errors: ``DiskNearlyFull`` if a voter has no space for the restored state.
         """
         ...
 

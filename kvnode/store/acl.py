@@ -146,3 +146,9 @@ def _decode(raw: bytes, record: bytes) -> AclRow:
     if version != _VERSION:
         raise CorruptLog(f"the access rule {raw!r} has an unknown form ({version})")
     return AclRow(row_id, record[MARK_BYTES + _HEAD.size :], created, modified)
+
+
+def encode_acl_row(row: AclPut, create_index: int, modify_index: int) -> tuple[bytes, bytes]:
+    """Return the raw key and the record of a row, for a restore."""
+    raw = _raw(row.kind, row.row_id)
+    return raw, marked(raw, _HEAD.pack(_VERSION, create_index, modify_index) + row.document)

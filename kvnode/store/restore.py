@@ -1,24 +1,26 @@
-"""Everything replaced by the content of an archive, at one index (decision 0009).
+"""Replaces the state with the content of an archive, at one index (decision 0009).
 
-The content comes through the log in *pieces*, which are *staged*: kept as rows of a table of their own that
-no read looks at. One last entry puts them in the place of everything else. Until that entry nothing has
-changed; from it on everything has; and since entries are all that decides, every node agrees, whatever
-happens to leaders and processes in between.
+The content goes through the log in *pieces*, which are *staged* in a table that no read uses. One final entry
+switches to it. Nothing has changed before that entry and everything has after it, on every node, whichever
+leaders and processes fail in between.
 
-That last entry is not applied like others. It may mean writing a million rows, so the replica has a thread
-build a fresh engine from the staged rows (``Rebuild``), most of it while further pieces still come. At the
-end it makes that engine current in one durable step, and hands it to ``Store.replace``. A crash on the way
-leaves the old engine, in front of the same entry.
+The final entry may write a million rows, so it is not applied like other entries. A worker thread builds a
+new engine from the staged rows (``Rebuild``), mostly while pieces are still arriving. The replica then makes
+that engine current in one durable step and passes it to ``Store.replace``. A crash before that step leaves
+the old engine, and the entry is applied again.
 
-Pieces hold rows of three tables (sessions, lock-delays, keys; in this order), each in byte order.
-Everything else is derived here, so that no archive can say what does not fit together. What the cluster
-has set for itself, who is registered, access rules, the newest events and the keys of writes done once stay
-as they are; the history of keys begins anew.
+Pieces hold rows of the tables in ``ORDER``, each table in byte order. Derived tables are computed here.
+Cluster parameters, events and idempotency keys are never replaced, and the history of keys starts again.
 
-Indexes: what was restored was written at indexes of another history, maybe of another cluster. They are
-kept where they lie in the past, and become the index of the restore where they would lie in the future. A
-read's index is never below that of the last restore (``Store.restored_index``), so that it does
-not fall for a watcher, and everybody who waits hears of it.
+There are two kinds of restore:
+
+- A *complete* restore (feature level 2) starts with a ``header_row``. It also replaces the catalog, the
+  prepared queries and optionally the ACLs (``restore_catalog``). Records keep their indexes, and the data
+  index continues above the index in the header.
+- Without a header, only sessions, lock-delays and keys are replaced. The data index continues as before, and
+  an index of the archive that is higher is lowered to the index of the restore.
+
+The index of a read is never below that of the last restore (``Store.restored_index``), so all watchers wake.
 """
 
 from __future__ import annotations
@@ -27,14 +29,16 @@ from collections.abc import Callable
 from contextlib import closing
 from struct import Struct
 from struct import error as StructError
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog, InvariantBroken
+from kvnode.levels import since
+from kvnode.store.acl import RULES_CHANGED, read_acl_index
 from kvnode.store.batch import Batch
 from kvnode.store.changes import StagingChange
 from kvnode.store.commands import applies
-from kvnode.store.engine import Engine, EngineSnapshot
-from kvnode.store.fields import SessionId
+from kvnode.store.engine import Engine, EngineSnapshot, Row
+from kvnode.store.fields import SessionId, one_of
 from kvnode.store.records import (
     ACL,
     BY_NAME,
@@ -42,6 +46,7 @@ from kvnode.store.records import (
     CHECKS,
     DELAY_ORDER,
     DELAYS,
+    DELETE,
     DIGEST_MASK,
     EVENTS,
     HELD,
@@ -64,6 +69,8 @@ from kvnode.store.records import (
     SESSIONS,
     TTLS,
     Meta,
+    NumbersRecord,
+    Session,
     decode_delay,
     decode_key,
     decode_meta,
@@ -77,7 +84,8 @@ from kvnode.store.records import (
     ttl_of,
 )
 from kvnode.store.registry_records import CRITICAL, bound_keys, decode_check, fold
-from kvnode.store.results import Result
+from kvnode.store.restore_catalog import AclMode, CatalogMerge, checks_of
+from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.snapshot import Batches, check_empty, read_chunk
 
 DONE_KEY: Final = RESTORE + b"\0"
@@ -90,15 +98,27 @@ _NUMBER: Final = Struct(">Q")
 _NOTE: Final = Struct("<B36sQ")
 """Version, id, number."""
 _VERSION: Final = 1
-ORDER: Final = (SESSIONS, DELAYS, KV)
-"""The tables that pieces may hold, in the order in which they must."""
-KEPT: Final = (
-    *(PARAMETERS, EVENTS, IDEMPOTENCY_KEYS, IDEMPOTENCY_COUNT, IDEMPOTENCY_ORDER),
-    *(NODES, SERVICES, CHECKS, INDEXES, BY_NAME, BY_SERVICE, ACL),
-)
-"""Tables that a restore leaves alone. What is registered says who is there now, not who was there then.
-That a write was done once is remembered too: it was, and is not done again when its client asks again. Access
-rules stay, so that no old archive brings back a token that was deleted, or locks everybody out."""
+HEADER_KEY: Final = RESTORE + b"\3"
+"""Raw key of the first staged row of a complete restore. The row exists only inside the first piece."""
+_HEADER_VERSION: Final = 1
+_HEADER: Final = NumbersRecord("Q", _HEADER_VERSION, "the header of a restore")
+LEVELS: Final = {"HEADER_KEY": 2, "_HEADER_VERSION": 2}
+"""See ``kvnode.levels``."""
+_MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
+"""The tables that only a complete restore may stage."""
+ORDER: Final = (RESTORE, *_MERGED, SESSIONS, DELAYS, KV)
+"""The tables that pieces may hold, in the required order."""
+KEPT: Final = (PARAMETERS, EVENTS, IDEMPOTENCY_KEYS, IDEMPOTENCY_COUNT, IDEMPOTENCY_ORDER)
+"""Tables that no restore changes. Idempotency keys stay so that a retried write is not executed again."""
+_KEPT_WITHOUT_HEADER: Final = (*_MERGED, INDEXES, BY_NAME, BY_SERVICE)
+
+
+def header_row(highest_index: int) -> Row:
+    """Return the first row of a complete restore, which takes effect at an index above ``highest_index``.
+
+    No staged record may have a higher index. Stage this row only at feature level 2 or above.
+    """
+    return HEADER_KEY, _HEADER.encode(HEADER_KEY, highest_index)
 
 
 class Note(NamedTuple):
@@ -164,31 +184,55 @@ def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
     return Result(True, index)
 
 
+@since(acls=2, acls_as_of=2, if_no_keys=2)
 class RestoreFinish(NamedTuple):
-    """Put what was staged in the place of everything, at this entry's index.
+    """Switch to the staged state at this entry.
 
-    Result: True, also when this very restore was the last one; False when another one began meanwhile;
-    None when what was staged is not sound: it is dropped, and nothing else changes.
+    Result: True, also if this restore was already the last one. False if another restore began meanwhile.
+    None if the staged rows are inconsistent; they are dropped. ``Refused`` if a condition does not hold.
+    Only True changes any data.
     """
 
     restore_id: SessionId
     pieces: int
-    """How many there must be."""
+    """The number of pieces that must be staged."""
+    acls: Annotated[int, one_of(*AclMode)] = int(AclMode.KEEP)
+    acls_as_of: int = 0
+    """With ``AclMode.ADD``: the ACL index at which the proposer found no ACLs to protect. After a later
+    change the result is ``RULES_CHANGED``, and the pieces stay staged so that the proposer can try again."""
+    if_no_keys: bool = False
+    """If there are keys, drop the pieces; the result is ``TARGET_EXISTS`` with the number of keys."""
 
 
 @applies(RestoreFinish, 71)
 def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
-    """Answer a ``RestoreFinish`` that changes nothing; one that ``is_due`` is for ``Rebuild``."""
-    if is_due(batch.get, command):
+    """Apply a ``RestoreFinish`` that changes no data. One that ``is_due`` is applied by ``Rebuild``."""
+    head = read_note(batch.get, HEAD_KEY)
+    if head != Note(command.restore_id, command.pieces):
+        done = read_note(batch.get, DONE_KEY)
+        return Result(done is not None and done.restore_id == command.restore_id, index)
+    refused = _failed_condition(batch.get, batch.count, command)
+    if refused is None:
         raise InvariantBroken(f"entry {index} ends a restore: it cannot be applied like others")
-    done = read_note(batch.get, DONE_KEY)
-    return Result(done is not None and done.restore_id == command.restore_id, index)
+    if refused.reason != RULES_CHANGED:
+        _forget(batch, head)
+    return Result(refused, index)
 
 
-def is_due(get: Callable[[bytes], bytes | None], command: RestoreFinish) -> bool:
-    """Whether a ``RestoreFinish`` finds what it is to put in the place of everything."""
-    head = read_note(get, HEAD_KEY)
-    return head == Note(command.restore_id, command.pieces)
+def is_due(get: Callable[[bytes], bytes | None], keys: int, command: RestoreFinish) -> bool:
+    """Return whether all pieces are staged and all conditions hold, in a store with ``keys`` keys."""
+    is_staged = read_note(get, HEAD_KEY) == Note(command.restore_id, command.pieces)
+    return is_staged and _failed_condition(get, keys, command) is None
+
+
+def _failed_condition(
+    get: Callable[[bytes], bytes | None], keys: int, command: RestoreFinish
+) -> Refused | None:
+    if command.if_no_keys and keys:
+        return Refused(int(RefusalReason.TARGET_EXISTS), keys)
+    if command.acls == AclMode.ADD and (changed := read_acl_index(get)) > command.acls_as_of:
+        return Refused(RULES_CHANGED, changed)
+    return None
 
 
 class RestoreDrop(NamedTuple):
@@ -237,7 +281,7 @@ class Rebuild:
 
         Args:
             engine: It must be empty.
-            since: An applied index that the restore's own will be above.
+            since: A data index that is below that of the restore.
         """
         check_empty(engine)
         self.engine = engine
@@ -250,8 +294,11 @@ class Rebuild:
         """Those of them with rows that were left for the end."""
         self._last = (0, b"")
         self._sessions: set[str] = set()
-        self._ended: set[str] = set()
-        """Sessions that a check ends as soon as they begin: they are left out, and their keys are free."""
+        self._ended: dict[str, int] = {}
+        """The behavior of each session that is left out because a check would end it immediately."""
+        self._highest: int | None = None
+        """The index in the header; None if the restore has no header."""
+        self._catalog: CatalogMerge | None = None
         self._critical: set[bytes] = set()
         self._digest = 0
         self._keys = 0
@@ -266,6 +313,7 @@ class Rebuild:
             CorruptLog: A piece is not what was staged.
             DiskFailed: The engine refused.
         """
+        self._read_header(source)
         while (data := _piece(source, self._prepared)) is not None:
             rows = read_chunk(data)[1]
             last = self._last
@@ -282,12 +330,25 @@ class Rebuild:
                     self._unsettled.add(self._prepared)
             self._prepared += 1
 
+    @property
+    def prepared(self) -> int:
+        """The number of pieces that ``prepare`` has processed."""
+        return self._prepared
+
+    def _read_header(self, source: EngineSnapshot) -> None:
+        if self._prepared or (data := _piece(source, 0)) is None:
+            return
+        rows = read_chunk(data)[1]
+        if rows and rows[0][0] == HEADER_KEY:
+            self._highest = _HEADER.decode(*rows[0])[0]
+            self._since = max(self._since, self._highest)
+
     def finish(self, source: EngineSnapshot, index: int, command: RestoreFinish) -> str:
         """Write everything else.
 
         Args:
             source: The state right before the entry.
-            index: The entry's.
+            index: The log index of the entry.
             command: The entry; it ``is_due``.
 
         Returns:
@@ -298,8 +359,16 @@ class Rebuild:
             InvariantBroken: What was staged is of a newer version: this node must stop (RC-29).
             DiskFailed: The engine refused.
         """
-        self._index = index
-        self._keep(source)
+        self._read_header(source)
+        with closing(source.scan(META_KEY, META_KEY + b"\0")) as rows:
+            self._former = decode_meta(next(rows)[1])
+        self._index = max(index + self._former.index_offset, (self._highest or 0) + 1)
+        self._keep(source, KEPT)
+        if self._highest is None:
+            self._keep(source, _KEPT_WITHOUT_HEADER)
+        else:
+            self._catalog = CatalogMerge(source, AclMode(command.acls), self._put)
+            self._catalog.keep()
         try:
             for number in range(command.pieces):
                 is_prepared = number < self._prepared
@@ -321,23 +390,19 @@ class Rebuild:
         ) as rows_left:
             if next(rows_left, None) is not None:
                 raise CorruptLog(f"a restore has more pieces than its note says, {command.pieces}")
-        self._end(command.restore_id)
+        self._end(command.restore_id, index)
         return ""
 
-    def _keep(self, source: EngineSnapshot) -> None:
-        """Take over what a restore does not touch."""
-        for table in KEPT:
+    def _keep(self, source: EngineSnapshot, tables: tuple[bytes, ...]) -> None:
+        """Copy whole tables from the state before the restore."""
+        for table in tables:
             with closing(source.scan(*key_range(table, b""))) as rows:
                 for raw, record in rows:
-                    if table in MARKED:
-                        self._digest += int.from_bytes(record[:MARK_BYTES], "big")
                     if table == CHECKS:
                         check = decode_check(raw, record)
                         if check.status == CRITICAL:
                             self._critical.add(fold(check.node, check.check_id))
-                    self._batches.put(raw, record)
-        with closing(source.scan(META_KEY, META_KEY + b"\0")) as rows:
-            self._former = decode_meta(next(rows)[1])
+                    self._put(raw, record)
 
     def _check(self, raw: bytes, record: bytes) -> None:
         """Look at a row by itself, and at its place.
@@ -346,11 +411,13 @@ class Rebuild:
             Unsound: It does not fit the ones before.
         """
         table = raw[:1]
-        if table not in ORDER:
+        if table not in ORDER or (table == RESTORE and raw != HEADER_KEY):
             raise InvariantBroken(
                 f"a restore holds rows of a table {table!r}, which this version does not know: "
                 f"upgrade this node"
             )
+        if self._highest is None and table in (RESTORE, *_MERGED):
+            raise Unsound(f"the row {raw[:60]!r} requires a header at the start of the restore")
         place = (ORDER.index(table), raw)
         if place <= self._last:
             raise Unsound(f"the row {raw[:60]!r} is there twice, or not in its place")
@@ -370,24 +437,26 @@ class Rebuild:
         table = raw[:1]
         try:
             if table == KV:
-                self._put_key(raw, self._key(raw, record))
-                return
-            if table == SESSIONS:
-                record = self._session(raw, record)
-                if not record:
-                    return
-            else:
-                record = self._delay(raw, record)
+                if record := self._key(raw, record):
+                    self._put_key(raw, record)
+            elif table == SESSIONS:
+                if record := self._session(raw, record):
+                    self._put(raw, record)
+            elif table == DELAYS:
+                self._put(raw, self._delay(raw, record))
+            elif table in _MERGED:
+                assert self._catalog is not None, "_check requires a header for these tables"
+                self._catalog.add(raw, record)
         except CorruptLog as error:
             raise InvariantBroken(f"a restore holds what cannot be read: {error}") from error
-        self._put(raw, record)
 
     def _put_key(self, raw: bytes, record: bytes) -> None:
         self._keys += 1
         self._put(raw, record)
 
     def _put(self, raw: bytes, record: bytes) -> None:
-        self._digest += int.from_bytes(record[:MARK_BYTES], "big")
+        if raw[:1] in MARKED:
+            self._digest += int.from_bytes(record[:MARK_BYTES], "big")
         self._batches.put(raw, record)
 
     def _past(self, index: int) -> int:
@@ -395,7 +464,10 @@ class Rebuild:
         return min(max(index, 1), self._index)
 
     def _key(self, raw: bytes, record: bytes) -> bytes:
+        """Return the record to store; empty if the key is deleted together with its session."""
         pair = decode_key(raw, record)
+        if self._catalog is not None and self._ended.get(pair.session) == DELETE:
+            return b""
         holder = "" if pair.session in self._ended else pair.session
         session = holder.encode("ascii", "replace")
         if holder:
@@ -419,9 +491,8 @@ class Rebuild:
         session = decode_session(raw, record)
         if len(session.session_id) != SESSION_ID_CHARACTERS:
             raise Unsound(f"{session.session_id[:60]!r} is no id of a session")
-        names = (*session.node_checks, *(name for name, _ in session.service_checks))
-        if any(fold(session.node, name) in self._critical for name in names):
-            self._ended.add(session.session_id)
+        if self._is_ended(session):
+            self._ended[session.session_id] = session.behavior
             return b""
         self._sessions.add(session.session_id)
         for bound in sorted(bound_keys(session)):
@@ -430,19 +501,26 @@ class Rebuild:
         create = min(self._past(session.create_index), modify)
         return encode_session(raw, session._replace(create_index=create, modify_index=modify))
 
+    def _is_ended(self, session: Session) -> bool:
+        if self._catalog is not None:
+            return self._catalog.ends(session)
+        return any(fold(session.node, name) in self._critical for name in checks_of(session))
+
     def _delay(self, raw: bytes, record: bytes) -> bytes:
         # Nobody knows when it began, so it begins anew: it may be lengthened, never shortened (RC-62).
         _, delay_ns = decode_delay(raw, record)
         self._batches.put(order_key(self._index, raw, DELAY_ORDER), b"")
         return encode_delay(raw, self._index, delay_ns)
 
-    def _end(self, restore_id: str) -> None:
-        """Write what is left, and what makes it a store."""
+    def _end(self, restore_id: str, log_index: int) -> None:
+        """Write the remaining rows and the meta record."""
         index = self._index
+        if self._catalog is not None:
+            self._catalog.finish(index)
         self._batches.put(DONE_KEY, _note(restore_id, index))
         self._batches.finish(
             Meta(
-                applied_index=index,
+                applied_index=log_index,
                 kv_index=index,
                 count=self._keys,
                 digest=self._digest & DIGEST_MASK,
@@ -452,6 +530,7 @@ class Rebuild:
                 history_floor=index,
                 history_base=index,
                 history_limit=self._former.history_limit,
+                index_offset=index - log_index,
             )
         )
 

@@ -353,7 +353,7 @@ class Store:
         """Whether this command is to be carried out by ``restore.Rebuild`` and ``replace``, and must
         not come to ``apply_batch``.
         """
-        return restore.is_due(self.engine.get, command)
+        return restore.is_due(self.engine.get, self._meta.count, command)
 
     def staging(self) -> restore.Note | None:
         """Return which restore is being staged, and how many pieces there are; None: none is."""

@@ -202,10 +202,10 @@ class FakeReplica:
             fresh = MemoryEngine()
             assert Rebuild(fresh, 0).finish(self.store.engine.snapshot(), index, command) == ""
             self.store.replace(fresh)
-            result = Result(True, index)
+            result = Result(True, self.store.data_index)
         else:
             result = self.store.apply_batch([(index, command)])[0]
-        self.watches.wake(self.store.applied_index)
+        self.watches.wake(self.store.data_index)
         self.session_watches.wake()
         self.registry_watches.wake()
         self.event_watches.wake()

@@ -92,8 +92,9 @@ def enumerated(kind: type[IntEnum]) -> Iterator[tuple[int, str]]:
         for value, level in declared.items()
         if type(value) is kind
     }
+    level = level_in(sys.modules[kind.__module__], kind.__name__)
     for member in kind:
-        yield new.get(member, 0), f"value {kind.__name__}.{member.name} {member.value}"
+        yield new.get(member, level), f"value {kind.__name__}.{member.name} {member.value}"
 
 
 def constants(module: ModuleType) -> Iterator[tuple[int, str]]:

@@ -144,9 +144,9 @@ class Bench:
         fresh = MemoryEngine()
         if Rebuild(fresh, 0).finish(self.oracle.engine.snapshot(), index, command):
             self.oracle.apply_batch([(index, RestoreDrop(command.restore_id))])
-            return Result(None, index)
+            return Result(None, self.oracle.data_index)
         self.oracle.replace(fresh)
-        return Result(True, index)
+        return Result(True, self.oracle.data_index)
 
     def _after_event(self) -> None:
         """What a client noticed inside of a node's code is raised here, where nothing catches it.

@@ -183,7 +183,7 @@ class _Audit:
         ttl = ttl_of(record)
         if ttl is not None:
             self._timed[pair.key] = KEY_TTL.pack(*ttl)
-            if not pair.create_index <= ttl[0] <= self.meta.applied_index or not ttl[1]:
+            if not pair.create_index <= ttl[0] <= self.meta.data_index or not ttl[1]:
                 self.problems.append(f"key {pair.key!r} expires {ttl[1]} ns after {ttl[0]}")
         if pair.session:
             self._locked.add((pair.session, pair.key))
@@ -199,7 +199,7 @@ class _Audit:
             )
 
     def _event(self, event: Event) -> None:
-        if not 0 < event.fired_at <= self.meta.applied_index:
+        if not 0 < event.fired_at <= self.meta.data_index:
             self.problems.append(
                 f"event {event.event_id} is from {event.fired_at}: not applied yet"
             )
@@ -236,7 +236,7 @@ class _Audit:
 
     def totals(self) -> None:
         meta = self.meta
-        if not meta.tombstones_index <= meta.kv_index <= meta.applied_index >= meta.session_index:
+        if not meta.tombstones_index <= meta.kv_index <= meta.data_index >= meta.session_index:
             self.problems.append(f"indexes contradict each other: {meta}")
         for name, expected, found in (
             ("keys", meta.count, self._rows[KV]),

@@ -106,7 +106,7 @@ class RegistryAudit:
                 found.append(f"check {raw!r} is of a service that does not exist")
         for name, newest in sorted(self._newest.items()):
             index = self._indexes.get(fold(name), 0)
-            if not newest <= index <= self._meta.applied_index:
+            if not newest <= index <= self._meta.data_index:
                 found.append(f"index {name!r} is {index}, the newest row is of {newest}")
         return found + self._held_by_critical()
 

@@ -262,13 +262,12 @@ class Applier:
         store = node.store
         fresh, problem = rebuilt
         self.rebuilding = False
-        result = Result(True, entry.index)
         if fresh is None:
             # The entry changes nothing but this, so that every node goes on from the same state.
             store.apply_batch([(entry.index, RestoreDrop(command.restore_id))])
-            result = Result(None, entry.index)
         else:
             self.replace_store(fresh, entry.index)
+        result = Result(None if fresh is None else True, store.data_index)
         fields = {
             "term": entry.term,
             "index": entry.index,

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
-from kvnode.errors import DiskFull, KvnodeError, MustStop
+from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError, MustStop
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.node import Node
@@ -21,6 +21,9 @@ from kvnode.store.restore import Rebuild, RestoreFinish
 
 Rebuilt = tuple[Engine | None, str]
 """The fresh engine, which is current from now on; or None and what was wrong."""
+
+UNPREPARED_PIECES_MAX: Final = 16
+"""A node that is short of disk space can still build this many pieces (8 MiB) in its reserve."""
 
 
 class Restorer:
@@ -37,6 +40,11 @@ class Restorer:
         """Something may be prepared."""
         self._rebuild: Rebuild | None = None
         """What is prepared; only jobs of the worker touch it."""
+        self._prepared = 0
+        """The number of pieces in ``_rebuild``, for the event loop."""
+        self._ran_out_of_space = False
+        self._discards = 0
+        """Counts the stagings that ended, so that a late job does not report on the next one."""
         self._waiting: list[Done[Any]] = []
 
     def staging_changed(self, is_gone: bool) -> None:
@@ -53,9 +61,10 @@ class Restorer:
         if self._is_preparing or not self._is_behind or node.write_refusal:
             return
         self._is_preparing, self._is_behind, self._has_begun = True, False, True
-        source, since = node.store.engine.snapshot(), node.store.applied_index
+        source, since = node.store.engine.snapshot(), node.store.data_index
+        discards = self._discards
 
-        def job() -> None:
+        def job() -> int:
             try:
                 if self._rebuild is None:
                     self._rebuild = Rebuild(self._engines.create_next(), since)
@@ -65,12 +74,15 @@ class Restorer:
             except BaseException:
                 self.close()  # it broke off half-way, and the end may be the next job
                 raise
+            return self._rebuild.prepared
 
-        def done(_value: None, error: KvnodeError | None) -> None:
+        def done(prepared: int | None, error: KvnodeError | None) -> None:
             source.close()
             self._is_preparing = False
             if node.stopped:
                 return
+            if self._discards == discards:
+                self._prepared, self._ran_out_of_space = prepared or 0, isinstance(error, DiskFull)
             if error is None:
                 self._prepare()
             elif isinstance(error, MustStop) and not isinstance(error, DiskFull):
@@ -80,17 +92,34 @@ class Restorer:
         node.worker.submit(job, done)
 
     def when_prepared(self, done: Done[Any]) -> None:
-        """Answer when nothing more is going to be prepared of the pieces that this node has applied."""
+        """Complete when this node has stopped preparing the pieces that it has applied.
+
+        The value is None, or the node's name if it lacks the disk space for the restored state.
+        """
         self._waiting.append(done)
         self._answer()
 
     def _answer(self) -> None:
         while self._waiting and not self._is_preparing:
-            self._waiting.pop()(None, None)
+            self._waiting.pop()(
+                self._node.transport.hello.name if self._lacks_space() else None, None
+            )
+
+    def _lacks_space(self) -> bool:
+        staging = self._node.store.staging()
+        if staging is None:
+            return False
+        is_far_behind = staging.number - self._prepared > UNPREPARED_PIECES_MAX
+        return self._ran_out_of_space or (is_far_behind and bool(self._node.write_refusal))
+
+    def _reset_progress(self) -> None:
+        self._discards += 1
+        self._prepared, self._ran_out_of_space = 0, False
 
     def discard(self) -> None:
         """Forget what is prepared, before the worker does anything else that it is asked for from now on."""
         self._is_behind = False
+        self._reset_progress()
         if self._has_begun:
             self._has_begun = False
             self._node.worker.submit(self.close, lambda _value, _error: None)
@@ -104,6 +133,7 @@ class Restorer:
     def finish(self, index: Index, command: RestoreFinish, done: Done[Rebuilt]) -> None:
         """Complete the state after the entry at ``index``, and make it the current one on disk."""
         self._is_behind = self._has_begun = False
+        self._reset_progress()
         source = self._node.store.engine.snapshot()
 
         def job() -> Rebuilt:
@@ -142,11 +172,16 @@ def await_prepared(
     ]
     missing = {raft.id, *peers}
 
-    def answered(voter: NodeId, _value: object = None, _error: KvnodeError | None = None) -> None:
-        if voter in missing:
-            missing.remove(voter)
-            if not missing:
-                done(None, None)
+    def answered(voter: NodeId, full: object = None, _error: KvnodeError | None = None) -> None:
+        if voter not in missing:
+            return
+        missing.remove(voter)
+        if isinstance(full, str):
+            missing.clear()
+            # The final entry would stop that node, which can neither apply it nor skip it.
+            done(None, DiskNearlyFull(f"{full} has no disk space for the restored state"))
+        elif not missing:
+            done(None, None)
 
     node.scheduler.call_later(wait_s, partial(answered, raft.id))
     here(partial(answered, raft.id))
