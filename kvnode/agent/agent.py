@@ -246,7 +246,7 @@ class Agent:
                         http_connections_max=min(config.http_connections_max, files.clients),
                         handshakes_max=files.handshakes,
                         spool_dir=data_dir.spool_path,
-                        spool_reserve_bytes=2 * reserve,
+                        spool_reserve_bytes=reserve + reserve // 8,
                     ),
                     pod_addresses=self._discovery.lookup,
                     notes=self._notes,

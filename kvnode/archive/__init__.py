@@ -29,15 +29,14 @@ as Consul's does, but they are never read back.
 
 from kvnode.archive.container import Container, Meta, open_container, write_container
 from kvnode.archive.load import Loaded, load
-from kvnode.archive.save import Saved, save_state
+from kvnode.archive.save import state_chunks
 
 __all__ = [
     "Container",
     "Loaded",
     "Meta",
-    "Saved",
     "load",
     "open_container",
-    "save_state",
+    "state_chunks",
     "write_container",
 ]

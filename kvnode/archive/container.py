@@ -9,15 +9,16 @@ from __future__ import annotations
 import base64
 import gzip
 import hashlib
+import io
 import json
 import tarfile
 import zlib
-from collections.abc import Callable, Iterator
-from typing import IO, Any, Final, NamedTuple
+from collections.abc import Callable, Generator, Iterable
+from typing import IO, Any, Final, NamedTuple, cast
 
 import msgpack
 
-from kvnode.errors import BadArchive
+from kvnode.errors import BadArchive, InvariantBroken
 
 META: Final = "meta.json"
 STATE: Final = "state.bin"
@@ -60,7 +61,7 @@ class Container(NamedTuple):
 
     meta: Meta
     state: IO[bytes]
-    """``state.bin``; at its beginning."""
+    """``state.bin``, read-only. It is decompressed on demand, so the archive must stay open."""
     size: int
     """Its bytes."""
 
@@ -68,28 +69,35 @@ class Container(NamedTuple):
 # --- out -----------------------------------------------------------------------------------
 
 
-def write_container(meta: Meta, state: IO[bytes], digest: bytes) -> Iterator[bytes]:
-    """Yield the archive in pieces of about ``READ_BYTES`` or less.
+def write_container(meta: Meta, state: Iterable[bytes]) -> Generator[bytes, None, None]:
+    """Yield the archive in chunks of about ``READ_BYTES`` or less; some chunks are empty.
 
     Args:
-        meta: Its ``size`` is the length of ``state``.
-        state: ``state.bin``, from its beginning.
-        digest: Its SHA-256.
+        meta: Its ``size`` is the length of ``state``, which the tar header states before the content.
+        state: The chunks of ``state.bin``.
+
+    Raises:
+        InvariantBroken: ``state`` has another length. The archive is left incomplete.
     """
     document = _encode_meta(meta)
-    sums = f"{hashlib.sha256(document).hexdigest()}  {META}\n{digest.hex()}  {STATE}\n".encode()
-    # No time stamp: two archives of one state are equal.
+    # The gzip header has no timestamp, so two archives of one state are equal.
     packer = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, 16 + zlib.MAX_WBITS)
     yield packer.compress(_header(META, len(document)) + _padded(document))
     yield packer.compress(_header(STATE, meta.size))
-    left = meta.size
-    while left:
-        data = state.read(min(READ_BYTES, left))
-        assert data, "the file is as long as was said"
-        left -= len(data)
-        yield packer.compress(data)
-    rest = bytes(-meta.size % _BLOCK) + _header(SUMS, len(sums)) + _padded(sums)
-    # Exactly two empty blocks: Consul refuses a tar that is padded any further.
+    digest = hashlib.sha256()
+    size = 0
+    for chunk in state:
+        digest.update(chunk)
+        size += len(chunk)
+        for start in range(0, len(chunk), READ_BYTES):
+            yield packer.compress(chunk[start : start + READ_BYTES])
+    if size != meta.size:
+        raise InvariantBroken(f"state.bin has {size} bytes, but its header states {meta.size}")
+    sums = (
+        f"{hashlib.sha256(document).hexdigest()}  {META}\n{digest.hexdigest()}  {STATE}\n".encode()
+    )
+    rest = bytes(-size % _BLOCK) + _header(SUMS, len(sums)) + _padded(sums)
+    # Exactly two empty blocks: Consul rejects a tar that is padded any further.
     yield packer.compress(rest + _END) + packer.flush()
 
 
@@ -130,24 +138,25 @@ def _padded(data: bytes) -> bytes:
 
 
 def open_container(
-    archive: IO[bytes], state: IO[bytes], state_bytes_max: int, may_write: Callable[[int], None]
+    archive: IO[bytes], scratch: IO[bytes], state_bytes_max: int, checkpoint: Callable[[int], None]
 ) -> Container:
-    """Check a whole archive and unpack ``state.bin``.
+    """Verify a whole archive, and open its ``state.bin`` without unpacking it to disk.
 
     Args:
-        archive: The file; it is read to its end.
-        state: An empty file that gets ``state.bin``.
-        state_bytes_max: A longer ``state.bin`` is refused, however small it is compressed.
-        may_write: Called with the number of bytes before each write to ``state``; may raise.
+        archive: The file. It must stay open while ``Container.state`` is read.
+        scratch: An empty file. ``state.bin`` is unpacked into it only if it is read out of order.
+        state_bytes_max: A longer ``state.bin`` is rejected, however well it is compressed.
+        checkpoint: Called for each block with the number of bytes that are about to be written to
+            ``scratch``, usually 0. It may raise to stop the work.
 
     Raises:
-        BadArchive: It is not an archive, is damaged or cut off, or holds other files.
+        BadArchive: The file is not an archive, is corrupt or truncated, or contains other files.
     """
     _check_gzip(archive)
     stream = _Stream(archive)
     small: dict[str, bytes] = {}
     digests: dict[str, str] = {}
-    size = 0
+    start = size = 0
     while True:
         stream.stage = _READING
         header = stream.take(_BLOCK)
@@ -162,7 +171,8 @@ def open_container(
                 raise BadArchive(
                     f"{_FILE}: state.bin has {length} bytes, at most {state_bytes_max} are unpacked"
                 )
-            digests[name], size = _copy(stream, length, state, may_write), length
+            start, size = stream.position, length
+            digests[name] = _digest(stream, length, checkpoint)
         else:
             limit = META_BYTES_MAX if name == META else SUMS_BYTES_MAX
             if length > limit:
@@ -175,8 +185,8 @@ def open_container(
         if name not in digests:
             raise BadArchive(f'{_INTEGRITY} file missing for "{name}"')
     _check_sums(small[SUMS], digests)
-    state.seek(0)
-    return Container(_decode_meta(small[META]), state, size)
+    state = _StateFile(archive, start, size, scratch, checkpoint)
+    return Container(_decode_meta(small[META]), cast("IO[bytes]", state), size)
 
 
 def _read_header(header: bytes) -> tuple[str, int]:
@@ -192,15 +202,11 @@ def _read_header(header: bytes) -> tuple[str, int]:
     return member.name, member.size
 
 
-def _copy(stream: _Stream, length: int, target: IO[bytes], may_write: Callable[[int], None]) -> str:
+def _digest(stream: _Stream, length: int, checkpoint: Callable[[int], None]) -> str:
     running = hashlib.sha256()
-    left = length
-    while left:
-        data = stream.take(min(READ_BYTES, left))
-        left -= len(data)
-        running.update(data)
-        may_write(len(data))
-        target.write(data)
+    for done in range(0, length, READ_BYTES):
+        checkpoint(0)
+        running.update(stream.take(min(READ_BYTES, length - done)))
     return running.hexdigest()
 
 
@@ -269,7 +275,12 @@ class _Stream:
     def __init__(self, archive: IO[bytes]) -> None:
         self._file = gzip.GzipFile(fileobj=archive, mode="rb")
         self.stage = _READING
-        """What is being read, for the text of a refusal."""
+        """The part that is being read, for error messages."""
+
+    @property
+    def position(self) -> int:
+        """The number of decompressed bytes that were read."""
+        return self._file.tell()
 
     def read(self, size: int) -> bytes:
         """Return up to ``size`` bytes; none at the end."""
@@ -306,3 +317,70 @@ class _Stream:
             left -= len(data)
             if left < 0 or data.count(0) != len(data):
                 raise BadArchive(f"{_FILE}: there is more after its end")
+
+
+class _StateFile(io.BufferedIOBase):
+    """``state.bin`` of a verified archive, as a read-only file that takes no disk space.
+
+    Sequential passes decompress the archive again. Any other access pattern would cost one pass per read,
+    so the first seek into the middle unpacks the file into ``scratch``.
+    """
+
+    def __init__(
+        self,
+        archive: IO[bytes],
+        start: int,
+        size: int,
+        scratch: IO[bytes],
+        checkpoint: Callable[[int], None],
+    ) -> None:
+        self._archive = archive
+        self._start = start
+        self._size = size
+        self._scratch = scratch
+        self._checkpoint = checkpoint
+        self._position = 0
+        self._stream: _Stream | None = None
+        self._is_unpacked = False
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        """Return ``size`` bytes, or fewer at the end of the file; a negative size reads to the end."""
+        left = max(0, self._size - self._position)
+        size = left if size is None or size < 0 else min(size, left)
+        self._checkpoint(0)
+        self._position += size
+        if self._is_unpacked:
+            return self._scratch.read(size)
+        if self._stream is None:
+            self._stream = self._rewound()
+        return self._stream.take(size)
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        """Move to an absolute position."""
+        assert whence == io.SEEK_SET
+        if offset and offset != self._position and not self._is_unpacked:
+            self._unpack()
+        if self._is_unpacked:
+            self._scratch.seek(offset)
+        elif not offset:
+            self._stream = None
+        self._position = offset
+        return offset
+
+    def tell(self) -> int:
+        """Return the position."""
+        return self._position
+
+    def _rewound(self) -> _Stream:
+        self._archive.seek(0)
+        stream = _Stream(self._archive)
+        stream.skip(self._start)
+        return stream
+
+    def _unpack(self) -> None:
+        stream = self._rewound()
+        for done in range(0, self._size, READ_BYTES):
+            block = stream.take(min(READ_BYTES, self._size - done))
+            self._checkpoint(len(block))
+            self._scratch.write(block)
+        self._is_unpacked = True

@@ -1,10 +1,9 @@
-"""Writes the content of a store as ``state.bin``."""
+"""Encodes the content of a store as ``state.bin``."""
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Callable, Iterator
-from typing import IO, Final, NamedTuple
+from collections.abc import Generator, Iterator
+from typing import Final
 
 from kvnode.archive.access import access_records
 from kvnode.archive.registry import registry_records
@@ -36,58 +35,28 @@ from kvnode.store.records import (
 from kvnode.store.records import KV as KEYS
 from kvnode.store.view import View
 
-WRITE_BYTES: Final = 256 << 10
+CHUNK_BYTES: Final = 256 << 10
 
 
-class Saved(NamedTuple):
-    """What was written."""
+def state_chunks(view: View, datacenter: str = "dc1") -> Generator[bytes, None, None]:
+    """Yield ``state.bin`` in chunks of about ``CHUNK_BYTES``; a large record makes its chunk larger.
 
-    size: int
-    """Bytes."""
-    digest: bytes
-    """SHA-256."""
-    index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """Of the state."""
-    records: int
-
-
-def save_state(
-    view: View, target: IO[bytes], go_on: Callable[[int], None], datacenter: str = "dc1"
-) -> Saved:
-    """Write a view's content. Takes a few microseconds per key; run it in a thread.
+    The same view always yields the same bytes, so a caller can measure the size in one pass and send the
+    content in a second pass. Encoding takes a few microseconds per key, so run it in a thread.
 
     Args:
-        view: The content; it is not closed.
-        target: An empty file.
-        go_on: Called with the number of bytes before each write; may raise to stop.
-        datacenter: Its name, which Consul keeps with every node.
+        view: The content. The caller closes it.
+        datacenter: The name of the datacenter, which Consul stores with every node.
     """
-    running = hashlib.sha256()
     parts = [pack({b"LastIndex": view.meta.data_index, **_header(view)})]
-    size = records = 0
-    gathered = len(parts[0])
+    size = len(parts[0])
     for record in _records(view, datacenter):
-        records += 1
         parts.append(record)
-        gathered += len(record)
-        if gathered >= WRITE_BYTES:
-            size += _write(parts, target, running.update, go_on)
-            parts, gathered = [], 0
-    size += _write(parts, target, running.update, go_on)
-    return Saved(size, running.digest(), view.meta.data_index, records)
-
-
-def _write(
-    parts: list[bytes],
-    target: IO[bytes],
-    note: Callable[[bytes], None],
-    go_on: Callable[[int], None],
-) -> int:
-    data = b"".join(parts)
-    go_on(len(data))
-    note(data)
-    target.write(data)
-    return len(data)
+        size += len(record)
+        if size >= CHUNK_BYTES:
+            yield b"".join(parts)
+            parts, size = [], 0
+    yield b"".join(parts)
 
 
 def _header(view: View) -> Fields:

@@ -51,13 +51,16 @@ async def close_spool(file: IO[bytes]) -> None:
 
 
 def leave_room(settings: HttpSettings, size: int, what: str) -> None:
-    """Call this before writing to the spool: the last space belongs to the log (RC-70). Blocks.
+    """Check that ``size`` more bytes fit on the data volume without using its reserve (RC-70). Blocks.
 
     Raises:
-        DiskNearlyFull: There is no room.
+        DiskNearlyFull: They do not fit; the message names ``what``.
     """
     if settings.spool_dir:
         volume = os.statvfs(settings.spool_dir)
-        free = volume.f_bavail * volume.f_frsize - size
-        if free < settings.spool_reserve_bytes:
-            raise DiskNearlyFull(f"there is no room for the {what}, {free >> 20} MiB are free")
+        free = volume.f_bavail * volume.f_frsize
+        if free - size < settings.spool_reserve_bytes:
+            raise DiskNearlyFull(
+                f"there is no room for the {what}: it needs at least {-(-size >> 20)} MiB more, "
+                f"{free >> 20} MiB are free, and {settings.spool_reserve_bytes >> 20} MiB must stay free"
+            )

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import gzip
-import hashlib
 import io
 import tarfile
 from collections.abc import Callable
+from random import Random
 
 import pytest
 
 from kvnode.archive import Meta, open_container, write_container
-from kvnode.errors import BadArchive, DiskNearlyFull
+from kvnode.errors import BadArchive, DiskNearlyFull, InvariantBroken
 from tests.archive.archives import archive, meta, state, sums, take_apart, tar
 
 LIMIT = 1 << 20
@@ -35,7 +35,7 @@ def test_what_is_written_is_what_consul_reads(size: int) -> None:
     content = b"\x80" + bytes(size)
     servers = (("id-0", "10.0.0.1:8300", True), ("id-1", "10.0.0.2:8300", False))
     written = Meta("3-18-99", 18, 3, servers, len(content))
-    out = b"".join(write_container(written, io.BytesIO(content), hashlib.sha256(content).digest()))
+    out = b"".join(write_container(written, [content]))
     if not size:
         described = take_apart(out)[0]
         assert list(described) == [
@@ -52,10 +52,30 @@ def test_what_is_written_is_what_consul_reads(size: int) -> None:
 def test_an_archive_of_one_state_is_always_the_same() -> None:
     """No time in it."""
     written = Meta("3-18-99", 18, 3, (), 3)
-    one, other = (
-        b"".join(write_container(written, io.BytesIO(b"abc"), bytes(32))) for _ in range(2)
-    )
+    one, other = (b"".join(write_container(written, [b"abc"])) for _ in range(2))
     assert one == other
+
+
+@pytest.mark.parametrize("content", [b"ab", b"abcd"])
+def test_state_of_another_size_than_announced_fails_the_save(content: bytes) -> None:
+    with pytest.raises(InvariantBroken, match="header states 3"):
+        b"".join(write_container(Meta("3-18-99", 18, 3, (), 3), [content]))
+
+
+def test_state_is_unpacked_to_disk_only_when_it_is_read_out_of_order() -> None:
+    content = Random(0).randbytes(600_000)
+    packed = b"".join(write_container(Meta("3-18-99", 18, 3, (), len(content)), [content]))
+    scratch = io.BytesIO()
+    announced: list[int] = []
+    found = open_container(io.BytesIO(packed), scratch, LIMIT, announced.append).state
+    for _ in range(2):
+        found.seek(0)
+        assert found.read(7) + found.read() + found.read(1) == content
+    assert (scratch.getvalue(), sum(announced)) == (b"", 0)
+    for position in (500_000, 3, 0, 599_999):
+        found.seek(position)
+        assert found.read(10) == content[position : position + 10]
+    assert len(scratch.getvalue()) == sum(announced) == len(content)
 
 
 def test_a_padded_tar_of_another_program_is_read() -> None:

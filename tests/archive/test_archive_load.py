@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
 import importlib
 import io
 import random
+from contextlib import closing
 from typing import Any
 
 import pytest
 
-from kvnode.archive import Loaded, Meta, load, registry, save_state, write_container
+from kvnode.archive import Loaded, Meta, load, registry, state_chunks, write_container
 from kvnode.archive.load import PIECE_BYTES
 from kvnode.errors import BadArchive
 from kvnode.store.commands import Command
@@ -47,14 +47,8 @@ def restore(content: bytes, store: Store | None = None) -> Store:
 
 
 def save(store: Store) -> bytes:
-    target = io.BytesIO()
-    view = store.view()
-    saved = save_state(view, target, lambda _size: None)
-    view.close()
-    content = target.getvalue()
-    assert (saved.size, saved.digest) == (len(content), hashlib.sha256(content).digest())
-    assert saved.index == store.applied_index
-    return content
+    with closing(store.view()) as view:
+        return b"".join(state_chunks(view))
 
 
 def test_what_a_real_consul_wrote_is_understood() -> None:
@@ -106,8 +100,7 @@ def test_what_is_saved_is_what_consul_reads() -> None:
     store = busy()
     content = save(store)
     written = Meta("1-1-1", 1, 1, (), len(content))
-    digest = hashlib.sha256(content).digest()
-    data = b"".join(write_container(written, io.BytesIO(content), digest))
+    data = b"".join(write_container(written, [content]))
     _, header, records = take_apart(data)
     assert header[b"LastIndex"] == store.applied_index
     assert header[b"Kvnode"] == {b"LockDelays": [[b"delayed", 5 * 10**9]]}

@@ -6,6 +6,8 @@ import asyncio
 import io
 import json
 import threading
+from contextlib import suppress
+from random import Random
 from typing import Any
 
 import pytest
@@ -306,9 +308,42 @@ async def test_an_archive_that_unpacks_to_too_much_is_refused(start: Start) -> N
 
 async def test_no_room_is_said_before_anything_is_staged(start: Start, tmp_path: Any) -> None:
     node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
-    assert "no room" in (await node.wire("GET", PATH)).text
     assert "no room" in (await node.wire("PUT", PATH, archive())).text
     assert node.replica.commands == []
+
+
+async def test_save_needs_no_free_space(start: Start, tmp_path: Any) -> None:
+    node = await start(spool_dir=str(tmp_path / "spool"), spool_reserve_bytes=1 << 60)
+    await node.wire("PUT", "/v1/kv/a", b"1")
+    check((await node.wire("GET", PATH)).body)
+    assert not (tmp_path / "spool").exists()
+
+
+async def stalled_save(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Start to save more than the sockets can buffer, and read only the response headers."""
+    for number in range(40):
+        await node.wire("PUT", f"/v1/kv/{number}", Random(number).randbytes(400_000))
+    reader, writer = await node.connect()
+    writer.write(f"GET {PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+    assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
+    return reader, writer
+
+
+async def test_restore_during_the_transfer_of_a_save_closes_the_connection(node: Node) -> None:
+    reader, _ = await stalled_save(node)
+    assert (await node.wire("PUT", PATH, archive())).status == 200
+    with suppress(ConnectionError):
+        assert not (await reader.read()).endswith(b"\r\n0\r\n\r\n")
+
+
+async def test_save_holds_its_slot_until_the_client_disconnects(start: Start) -> None:
+    node = await start(uploads_max=1)
+    _, writer = await stalled_save(node)
+    assert "1 snapshots are being saved" in (await node.wire("GET", PATH)).text
+    writer.transport.abort()
+    await until(lambda: node.server.gate.requests == 0)
+    await node.wire("DELETE", "/v1/kv/?recurse")
+    check((await node.wire("GET", PATH)).body)
 
 
 class Flaky:
@@ -436,14 +471,14 @@ async def test_a_save_that_a_restore_overtakes_says_so(
 ) -> None:
     """What it reads from is gone; half of it must not pass for the whole."""
     begun, go_on = threading.Event(), threading.Event()
-    genuine = snapshot.save_state
+    genuine = snapshot.state_chunks
 
     def slow(*args: Any) -> Any:
         begun.set()
         go_on.wait(10)
-        return genuine(*args)
+        yield from genuine(*args)
 
-    monkeypatch.setattr(snapshot, "save_state", slow)
+    monkeypatch.setattr(snapshot, "state_chunks", slow)
     saving = asyncio.create_task(get(node))
     await asyncio.to_thread(begun.wait, 10)
     assert (await node.wire("PUT", PATH, archive())).status == 200
@@ -489,5 +524,5 @@ async def test_spools_are_closed_outside_the_loop(start: Start, monkeypatch) -> 
     node = await start()
     saved = await node.wire("GET", PATH)
     assert (await node.wire("PUT", PATH, saved.body)).status == 200
-    assert len(closed_in) == 3
+    assert len(closed_in) == 2
     assert threading.current_thread() not in closed_in

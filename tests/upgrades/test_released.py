@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import io
 import subprocess
 import sys
 from contextlib import closing
 
 import pytest
 
-from kvnode.archive import save_state
+from kvnode.archive import state_chunks
 from kvnode.http.registry.query_bodies import read_query
 from kvnode.prepared_queries import rows_with
 from kvnode.store.acl import AclWrite
@@ -59,11 +58,10 @@ def test_a_kept_release_reads_archives_of_today(version: str) -> None:
         AclWrite(0, tuple(rows_with(definition))),
     ]
     apply(store, commands, MemoryEngine)
-    target = io.BytesIO()
     with closing(store.view()) as view:
-        save_state(view, target, lambda _size: None)
+        content = b"".join(state_chunks(view))
     words = [sys.executable, "-c", _LOAD]
     done = subprocess.run(
-        words, input=target.getvalue(), env=ambient(version), capture_output=True, check=True
+        words, input=content, env=ambient(version), capture_output=True, check=True
     )
     assert done.stdout.decode().split(maxsplit=2)[:2] == ["1", "0"]

@@ -1,8 +1,10 @@
 """``/v1/snapshot``: the whole state as Consul's archive, and back (decision 0009).
 
-Saving reads a view of one moment in a thread, into a nameless file, and only then answers: what can go wrong
-does so before the status is out. Restoring receives the archive into such a file and checks all of it, before
-``restoring`` puts it through the log.
+A save streams the archive from a view of one moment, so it writes nothing to the data volume. It reads the
+view twice. The first pass measures ``state.bin``, because a tar header states the size before the content,
+and finds encoding errors before the status is sent. A failure during the second pass closes the connection.
+
+A restore receives the archive into a temporary file and verifies all of it before it proposes anything.
 """
 
 from __future__ import annotations
@@ -11,6 +13,8 @@ import asyncio
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import closing
+from functools import partial
 from typing import IO, Final, TypeVar
 
 import structlog
@@ -20,10 +24,9 @@ from kvnode.archive import (
     Container,
     Loaded,
     Meta,
-    Saved,
     load,
     open_container,
-    save_state,
+    state_chunks,
     write_container,
 )
 from kvnode.errors import (
@@ -40,6 +43,7 @@ from kvnode.http.messages import VARY, Refusal, Response
 from kvnode.http.needs import ACL_WRITE
 from kvnode.http.operations import Request
 from kvnode.http.parameters import CONSISTENT, DC, FLAG, Parameter
+from kvnode.http.query import Options
 from kvnode.http.restoring import Restore
 from kvnode.http.router import Route
 from kvnode.http.runner import read_head
@@ -95,27 +99,31 @@ class SnapshotRoutes:
         options = request.options.judged()
         if options.consistency is not Consistency.STALE:
             self._need_leader()
+        chunks = self._archive(request, options)
+        # Only a generator that has started releases its view when it is closed.
+        head = await anext(chunks)
+        return Stream(200, head, chunks)
+
+    async def _archive(self, request: Request, options: Options) -> AsyncGenerator[bytes, None]:
+        """Yield the response headers, and then the chunks of the archive."""
         if self._saving >= self._settings.uploads_max:
             raise Overloaded(f"{self._saving} snapshots are being saved")
         self._saving += 1
         try:
             fresh, view, engine = await self._open_view(request, options.consistency)
-            state: IO[bytes] | None = None
-            try:
-                state = await asyncio.to_thread(open_spool, self._settings.spool_dir)
-                saved = await self._write_state(view, engine, state)
-            except BaseException:
-                if state is not None:
-                    await close_spool(state)
-                raise
-            finally:
-                view.close()
+            with closing(view):
+                size = 0
+                with closing(state_chunks(view, self._settings.datacenter)) as state:
+                    while (chunk := await self._next_chunk(state, engine)) is not None:
+                        size += len(chunk)
+                meta = self._meta(view.meta.data_index, size)
+                yield _TYPE + read_head(meta.index, fresh, options)
+                with closing(state_chunks(view, self._settings.datacenter)) as state:
+                    archive = write_container(meta, state)
+                    while (chunk := await self._next_chunk(archive, engine)) is not None:
+                        yield chunk
         finally:
             self._saving -= 1
-        head = _TYPE + read_head(saved.index, fresh, options)
-        return Stream(
-            200, head, _send(write_container(self._meta(saved), state, saved.digest), state)
-        )
 
     def _judge_again(self, request: Request) -> None:
         """Judge by the rules of this moment: this node may have known older ones before.
@@ -153,33 +161,26 @@ class SnapshotRoutes:
                 future.result()[1].close()
             raise
 
-    async def _write_state(self, view: View, engine: Engine, state: IO[bytes]) -> Saved:
-        """Write the state in a thread; whoever stops waiting stops the thread as well."""
-        stop = threading.Event()
+    async def _next_chunk(self, chunks: Iterator[bytes], engine: Engine) -> bytes | None:
+        """Produce the next chunk of a view of ``engine`` in a thread; return None after the last one.
 
-        def go_on(size: int) -> None:
-            if stop.is_set():
-                raise NotNow("the client hung up")
-            if self._replica.store.engine is not engine:
-                raise NotNow(_REPLACED)
-            leave_room(self._settings, size, "snapshot")
+        Raises:
+            NotNow: A restore or a snapshot from the leader replaced the engine, which closes the view.
+        """
+        if self._replica.store.engine is not engine:
+            raise NotNow(_REPLACED)
+        try:
+            return await _in_thread(partial(next, chunks, None), threading.Event())
+        except InvariantBroken as error:
+            if self._replica.store.engine is engine:
+                raise
+            raise NotNow(_REPLACED) from error
 
-        def work() -> Saved:
-            try:
-                saved = save_state(view, state, go_on, self._settings.datacenter)
-            except InvariantBroken as error:  # the view was closed with its engine
-                raise NotNow(_REPLACED) from error
-            state.seek(0)
-            return saved
-
-        return await _in_thread(work, stop)
-
-    def _meta(self, saved: Saved) -> Meta:
+    def _meta(self, index: int, size: int) -> Meta:
         status = self._replica.status()
         now_ms = int(time.time() * 1000)
         servers = tuple((member.node_id, member.address, member.voter) for member in status.members)
-        name = f"{status.term}-{saved.index}-{now_ms}"
-        return Meta(name, saved.index, status.term, servers, saved.size)
+        return Meta(f"{status.term}-{index}-{now_ms}", index, status.term, servers, size)
 
     # -- restoring ------------------------------------------------------------------------------
 
@@ -213,14 +214,17 @@ class SnapshotRoutes:
         limit = self._settings.upload_bytes_max * UNPACKED_FACTOR
         stop = threading.Event()
 
-        def may_write(size: int) -> None:
+        def checkpoint(size: int) -> None:
             if stop.is_set():
                 raise NotNow("the client hung up")
-            # What is unpacked comes a second time as pieces, and a third time as the new state.
-            leave_room(self._settings, 3 * size, "snapshot")
+            if size:
+                leave_room(self._settings, size, "unpacked snapshot")
 
         def work() -> Loaded:
-            container: Container = open_container(upload.file, state, limit, may_write)
+            # The data is stored twice more: as staged pieces, and as the new state. Neither copy is
+            # compressed better than the archive, so a restore that fails this check cannot fit.
+            leave_room(self._settings, 2 * upload.size, "restore")
+            container: Container = open_container(upload.file, state, limit, checkpoint)
             return load(container.state)
 
         return await _in_thread(work, stop)
@@ -237,12 +241,3 @@ async def _in_thread(work: Callable[[], T], stop: threading.Event) -> T:
         if not task.cancelled():
             task.exception()  # it was told to stop, and nobody wants to hear how it did
         raise
-
-
-async def _send(pieces: Iterator[bytes], state: IO[bytes]) -> AsyncGenerator[bytes, None]:
-    """Compress in a thread, one piece at a time."""
-    try:
-        while (data := await asyncio.to_thread(next, pieces, None)) is not None:
-            yield data
-    finally:
-        await close_spool(state)
