@@ -1,8 +1,8 @@
-"""Archives in S3-compatible storage, by ``s3://bucket/path`` in place of a file's name.
+"""Snapshot archives in S3-compatible storage, addressed as ``s3://bucket/path``.
 
-A path that ends with ``/`` is a folder of archives that are named by their time: saving adds one, reading
-takes the newest. The library (the extra ``s3``) reads address and credentials from the variables that
-every S3 tool knows: ``AWS_ENDPOINT_URL``, ``AWS_REGION``, ``AWS_ACCESS_KEY_ID`` and so on.
+A path that ends with ``/`` is a folder of archives that are named by their time: a save adds one, and a read
+takes the newest. The endpoint and the credentials come from the standard variables, such as
+``AWS_ENDPOINT_URL``, ``AWS_REGION``, ``AWS_ACCESS_KEY_ID`` and ``AWS_CA_BUNDLE``. Needs the extra ``s3``.
 """
 
 from __future__ import annotations
@@ -12,12 +12,14 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import IO, Any, Final
 
 from kvnode.errors import BadRequest, KvnodeError
 
 SCHEME: Final = "s3://"
-_FORMAT: Final = "kvnode-%Y%m%dT%H%M%SZ.snap"
+_PREFIX: Final = "kvnode-"
+_FORMAT: Final = _PREFIX + "%Y%m%dT%H%M%SZ.snap"
 _is_ours = re.compile(r"kvnode-\d{8}T\d{6}Z\.snap").fullmatch
 _CREDENTIALS: Final = (
     "AWS_ACCESS_KEY_ID",
@@ -29,21 +31,29 @@ _DAYS_MAX: Final = 365_000
 """No archive is older; the calendar begins somewhat earlier."""
 _PIECE_BYTES: Final = 4 << 20
 _MESSAGE: Final = re.compile("<Message>([^<]+)</Message>")
-"""What S3 says in its answer."""
+"""The explanation in an S3 error response."""
+_CERTIFICATE: Final = re.compile(r"InvalidCertificate\(\s*(\w+)")
+"""The reason why the library's TLS stack rejected a certificate."""
+_RETRY_S: Final = 60.0
+"""A failed request is retried only this long after its first attempt."""
 
 
 class ObjectStoreFailed(KvnodeError):
-    """The storage refused, or cannot be reached."""
+    """The storage rejected a request, or cannot be reached."""
 
 
 class Archives:
-    """What an ``s3://`` address names: one archive, or a folder of them."""
+    """The archive, or the folder of archives, at an ``s3://`` address."""
 
-    def __init__(self, url: str) -> None:
-        """Connect nothing yet.
+    def __init__(self, url: str, timeout_s: float) -> None:
+        """Check the address and the environment without connecting.
+
+        Args:
+            url: The ``s3://`` address.
+            timeout_s: The time limit of each request, including the transfer of its body.
 
         Raises:
-            BadRequest: The address, the credentials or the library are missing.
+            BadRequest: The address, the credentials, the CA file or the library are missing.
         """
         bucket, _, self._path = url.removeprefix(SCHEME).partition("/")
         if not bucket or not self._path.strip("/"):
@@ -60,12 +70,21 @@ class Archives:
         self._api: Any = obstore
         self.is_folder = self._path.endswith("/")
         self._url = f"{SCHEME}{bucket}/"
+        self._timeout_s = timeout_s
         endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL", "")
+        options: Any = {
+            "allow_http": endpoint.startswith("http://"),
+            "timeout": timedelta(seconds=timeout_s),
+        }
+        if ca_file := os.environ.get("AWS_CA_BUNDLE"):
+            options["root_certificate"] = _read_ca(ca_file)
+        retry_timeout = timedelta(seconds=min(timeout_s, _RETRY_S))
         with self._errors():
             self._store = obstore.store.S3Store(
                 bucket,
-                client_options={"allow_http": endpoint.startswith("http://")},
-                retry_config={"max_retries": 4, "retry_timeout": timedelta(minutes=1)},
+                disable_bulk_delete=True,  # some providers do not implement DeleteObjects
+                client_options=options,
+                retry_config={"max_retries": 4, "retry_timeout": retry_timeout},
             )
 
     def put(self, file: IO[bytes]) -> str:
@@ -114,11 +133,18 @@ class Archives:
 
     def _names(self) -> list[str]:
         """Return the names of the folder's archives, the oldest first."""
-        with self._errors():
-            pages = self._api.list(self._store, self._path.rstrip("/"), chunk_size=1000)
-            paths = [str(item["path"]) for page in pages for item in page]
+        from obstore.exceptions import InvalidPathError
+
         folder = self._path.lstrip("/")
-        names = [path.removeprefix(folder) for path in paths if path.startswith(folder)]
+        with self._errors():
+            # The library fails a whole listing on one key with an empty segment, "." or "..". A listing
+            # with a delimiter hides such keys in subfolders. The others, such as "folder//x", sort before
+            # the archives, so a listing that starts at the archives hides those.
+            try:
+                objects = self._api.list_with_delimiter(self._store, folder)["objects"]
+            except InvalidPathError:
+                objects = self._api.list(self._store, folder, offset=folder + _PREFIX).collect()
+        names = [str(item["path"]).removeprefix(folder) for item in objects]
         return sorted(name for name in names if _is_ours(name))
 
     @contextmanager
@@ -128,7 +154,37 @@ class Archives:
 
         try:
             yield
-        except (BaseError, OSError) as error:
-            said = _MESSAGE.search(str(error))
-            text = said[1] if said else str(error).partition("\n")[0].strip()
-            raise ObjectStoreFailed(f"{self._url}{self._path}: {text}") from error
+        except (BaseError, OSError, ValueError) as error:
+            raise ObjectStoreFailed(
+                f"{self._url}{self._path}: {self._explain(str(error))}"
+            ) from error
+
+    def _explain(self, details: str) -> str:
+        """Return the cause of an error; the library names it only in the lines after its summary."""
+        if response := _MESSAGE.search(details):
+            return response[1]
+        if rejected := _CERTIFICATE.search(details):
+            advice = (
+                "if a private CA signed it, set AWS_CA_BUNDLE to the CA's PEM file"
+                if rejected[1] in ("UnknownIssuer", "BadSignature")
+                else "check its validity period, and that it is issued for the host in AWS_ENDPOINT_URL"
+            )
+            return f"the server's TLS certificate was rejected ({rejected[1]}); {advice}"
+        if "TimedOut" in details and "Connect" not in details:
+            return f"the request did not finish within {self._timeout_s:g} s; raise --timeout"
+        return details.partition("\n")[0].strip()
+
+
+def _read_ca(file: str) -> bytes:
+    """Return the certificates in the file that ``AWS_CA_BUNDLE`` names.
+
+    Raises:
+        BadRequest: The file cannot be read, or contains no certificate.
+    """
+    try:
+        content = Path(file).expanduser().read_bytes()
+    except OSError as error:
+        raise BadRequest(f"AWS_CA_BUNDLE: cannot read {file}: {error.strerror}") from error
+    if b"-----BEGIN CERTIFICATE-----" not in content:
+        raise BadRequest(f"AWS_CA_BUNDLE: {file} contains no PEM certificate")
+    return content

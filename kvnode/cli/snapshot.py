@@ -17,7 +17,8 @@ import typer
 
 from kvnode.archive import Loaded, Meta, load, open_container
 from kvnode.archive.state import NAMES, Reader
-from kvnode.cli.cluster import Cluster, WholeTimeout
+from kvnode.cli.cluster import Cluster
+from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import opened, path
 from kvnode.cli.object_store import SCHEME, Archives
 from kvnode.cli.output import (
@@ -44,6 +45,12 @@ _STATE_BYTES_MAX: Final = 1 << 40
 """Limit for unpacking a local file, which its owner trusts."""
 
 _TRANSFER_S: Final = 600.0
+TransferTimeout = Annotated[
+    float,
+    duration_option(
+        "--timeout", least=0.1, help="Time limit of each transfer to or from a node or S3: 90, 10m."
+    ),
+]
 
 
 class Inspected(NamedTuple):
@@ -104,7 +111,7 @@ def save(
         bool, typer.Option("--stale", help="The asked node's own state, even without a leader.")
     ] = False,
     output: OutputOption = Output.text,
-    timeout: WholeTimeout = _TRANSFER_S,
+    timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
     """Save everything: keys, sessions and locks, at one moment.
 
@@ -112,12 +119,13 @@ def save(
     replaced then, and is left alone otherwise.
 
     s3://bucket/folder/ adds an archive named by its time; inspect and restore take the newest one there.
-    Address and credentials come from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.
+    Address and credentials come from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY;
+    AWS_CA_BUNDLE names the PEM file of a private CA.
 
     Examples: kvnode snapshot save backup.snap · kvnode snapshot save --stale rescue.snap ·
     kvnode snapshot save --keep 14 s3://backups/kvnode/
     """
-    remote = Archives(file) if file.startswith(SCHEME) else None
+    remote = Archives(file, timeout) if file.startswith(SCHEME) else None
     if (keep or keep_days) and (remote is None or not remote.is_folder):
         fail("--keep and --keep-days are for a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
@@ -159,12 +167,13 @@ def inspect(
         str, typer.Argument(help="The archive; - reads it from stdin, s3://bucket/… from S3.")
     ],
     output: OutputOption = Output.text,
+    timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
     """Check an archive, and print what is in it. Exit code 1 when it could not be restored.
 
     Examples: kvnode snapshot inspect backup.snap · kvnode snapshot inspect --output json backup.snap
     """
-    with _opened(file) as archive:
+    with _opened(file, timeout) as archive:
         found = _examined(archive, file)
     if output is Output.json:
         emit_json(_document(found))
@@ -194,13 +203,13 @@ def verify(
         ),
     ] = False,
     output: OutputOption = Output.text,
-    timeout: WholeTimeout = _TRANSFER_S,
+    timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
     """Check an archive to its last byte, without a cluster. Exit code 1 when it could not be restored.
 
     Examples: kvnode snapshot verify backup.snap · kvnode snapshot verify --restore s3://backups/kvnode/
     """
-    with _opened(file) as archive:
+    with _opened(file, timeout) as archive:
         found = _examined(archive, file)
         say(
             f"Sound: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
@@ -232,7 +241,7 @@ def restore(
         ),
     ] = False,
     output: OutputOption = Output.text,
-    timeout: WholeTimeout = _TRANSFER_S,
+    timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
     """Replace everything in the cluster by what an archive holds. There is no way back but another archive.
 
@@ -241,7 +250,7 @@ def restore(
 
     Examples: kvnode snapshot restore backup.snap
     """
-    with _opened(file) as archive:
+    with _opened(file, timeout) as archive:
         found = _examined(archive, file)
         size = archive.seek(0, os.SEEK_END)
         with progress("restoring", size, in_bytes=True) as advance:
@@ -267,13 +276,13 @@ def restore(
 
 
 @contextmanager
-def _opened(file: str) -> Iterator[IO[bytes]]:
+def _opened(file: str, timeout: float) -> Iterator[IO[bytes]]:
     """Open an archive; one in S3 is copied to a temporary file first."""
     if not file.startswith(SCHEME):
         with opened(file) as archive:
             yield archive
         return
-    remote = Archives(file)
+    remote = Archives(file, timeout)
     with tempfile.TemporaryFile() as copy:
         say(f"Read {remote.get(copy)}")
         copy.seek(0)

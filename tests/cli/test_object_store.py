@@ -18,6 +18,7 @@ from typer.testing import CliRunner, Result
 from kvnode.cli.commands import app
 from kvnode.tls import authority
 from tests.cli.conftest import Node
+from tests.cli.s3_proxy import S3Proxy
 from tests.k8s.charts import ROOT
 
 pytest.importorskip("obstore")
@@ -144,6 +145,79 @@ def test_the_newest_archive_is_restored_for_a_trial(run: Run) -> None:
     done = run("verify", "--restore", "s3://backups/trial/")
     assert done.exit_code == 0, done.output
     assert "keys are the same" in done.stderr
+
+
+@pytest.fixture
+def proxy(
+    run: Run, storage: tuple[str, Path], monkeypatch: pytest.MonkeyPatch
+) -> Iterator[S3Proxy]:
+    with S3Proxy(storage[0]) as started:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{started.server_port}")
+        yield started
+
+
+@pytest.mark.parametrize(
+    ("command", "method"),
+    [("save", "PUT"), ("inspect", "GET"), ("verify", "GET"), ("restore", "GET")],
+)
+def test_timeout_option_limits_a_stalled_transfer(
+    run: Run, proxy: S3Proxy, command: str, method: str
+) -> None:
+    assert run("save", "s3://backups/slow.snap").exit_code == 0
+    proxy.stalled_method = method
+    # A save also has to fetch the archive from the node within this time.
+    timeout = "1" if command == "save" else "0.1"
+    done = run(command, "--timeout", timeout, "s3://backups/slow.snap")
+    assert done.exit_code == 1
+    assert f"did not finish within {timeout} s; raise --timeout" in done.stderr
+
+
+def test_pruning_works_without_bulk_delete(
+    run: Run, proxy: S3Proxy, storage: tuple[str, Path]
+) -> None:
+    old = storage[1] / "single" / "kvnode-20200101T000000Z.snap"
+    old.parent.mkdir()
+    old.write_text("old")
+    done = run("save", "--keep", "1", "s3://backups/single/")
+    assert done.exit_code == 0, done.output
+    assert not old.exists()
+
+
+@pytest.mark.parametrize("key", ["-/x", "logs/-/x", "a/-/x", "logs/-/-/x"])
+def test_foreign_key_with_an_empty_segment_does_not_break_the_listing(
+    run: Run, proxy: S3Proxy, storage: tuple[str, Path], key: str
+) -> None:
+    folder = storage[1] / f"foreign{len(key)}"
+    (folder / key).parent.mkdir(parents=True)
+    (folder / key).write_text("not an archive")
+    (folder / "kvnode-20200101T000000Z.snap").write_text("old")
+    url = f"s3://backups/{folder.name}/"
+    saved = run("save", "--keep", "1", url)
+    assert saved.exit_code == 0, saved.output
+    assert f"Deleted {url}kvnode-20200101T000000Z.snap" in saved.stderr
+    assert run("inspect", url).exit_code == 0
+    assert (folder / key).exists()
+
+
+def test_private_ca_is_named_in_the_error_and_can_be_trusted(
+    run: Run, storage: tuple[str, Path], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    ca = authority.make_ca("private CA")
+    server = authority.make_certificate(ca, "s3", ["127.0.0.1"])
+    (tmp_path / "server.pem").write_bytes(server.cert + server.key)
+    (tmp_path / "private.crt").write_bytes(ca.cert)
+    (tmp_path / "empty.crt").touch()
+    with S3Proxy(storage[0], tmp_path / "server.pem") as proxy:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://127.0.0.1:{proxy.server_port}")
+        rejected = run("inspect", "--timeout", "0.5", "s3://backups/tls.snap")
+        assert "TLS certificate was rejected (UnknownIssuer)" in rejected.stderr
+        assert "AWS_CA_BUNDLE" in rejected.stderr
+        for name, problem in (("missing.crt", "cannot read"), ("empty.crt", "no PEM certificate")):
+            monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / name))
+            assert problem in run("save", "s3://backups/tls.snap").stderr
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "private.crt"))
+        done = run("save", "s3://backups/tls.snap")
+        assert done.exit_code == 0, done.output
 
 
 @pytest.mark.slow
