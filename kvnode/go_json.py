@@ -7,14 +7,23 @@ anything after the document is ignored. Error messages are close to Go's.
 from __future__ import annotations
 
 import json
+import math
 import re
 from binascii import a2b_base64
 from typing import Any, TypeVar
+
+from kvnode.limits import JSON_DEPTH, JSON_VALUES
 
 T = TypeVar("T")
 
 UINT64_MAX = 2**64 - 1
 _LONE_SURROGATE = re.compile(r"[\ud800-\udfff]")
+_SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
+_HIGH = r"\\u[dD][89abAB][0-9a-fA-F]{2}"
+_LOW = r"\\u[dD][c-fC-F][0-9a-fA-F]{2}"
+_LONE_SURROGATE_ESCAPE = re.compile(f"{_HIGH}(?!{_LOW})|(?<!{_HIGH}){_LOW}")
+_FINITE_DIGITS = 308
+"""An integer with no more digits than this is always within the range of a float."""
 _SPACE = " \t\r\n"
 _NOT_BASE64 = re.compile("[^A-Za-z0-9+/=]")
 
@@ -23,27 +32,73 @@ def _refuse_constant(name: str) -> Any:
     raise ValueError(f"invalid character {name[0]!r} looking for beginning of value")
 
 
+def _parse_float(text: str) -> float:
+    number = float(text)
+    if math.isinf(number):
+        raise ValueError(f"json: cannot unmarshal number {text[:40]} into Go value of type float64")
+    return number
+
+
+def _parse_int(text: str) -> int:
+    if len(text) > _FINITE_DIGITS:
+        _parse_float(text)
+    return int(text)
+
+
 _DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
+_BODY_DECODER = json.JSONDecoder(
+    parse_constant=_refuse_constant, parse_float=_parse_float, parse_int=_parse_int
+)
 
 
 def load(body: bytes) -> Any:
-    """Read the document at the beginning of a body, in any Unicode encoding.
+    """Decode the document at the beginning of a request body, in any Unicode encoding.
 
-    Invalid UTF-8 is refused. Go replaces it, so that two different names may become the same.
+    Every string in the result can be encoded as UTF-8, because lone surrogates become U+FFFD as in Go. Every
+    number converts to a finite float, and the result is shallow enough for recursive functions. Invalid UTF-8
+    is rejected: Go replaces it, so that two different names may become the same.
 
     Raises:
-        ValueError: It is not JSON; the message says why.
+        ValueError: The body is not JSON, or it exceeds a limit.
     """
-    return _read(_decode(body).lstrip(_SPACE))[0]
+    document = _replace_lone_surrogates(_decode(body).lstrip(_SPACE))
+    value = _read(document, _BODY_DECODER)[0]
+    _check_size(value)
+    return value
+
+
+def _replace_lone_surrogates(document: str) -> str:
+    if _SURROGATE_ESCAPE.search(document) is None:
+        return document
+    # Once the escaped backslashes are spelled differently, every backslash starts an escape.
+    return _LONE_SURROGATE_ESCAPE.sub(r"\\ufffd", document.replace("\\\\", "\\u005c"))
+
+
+def _check_size(document: Any) -> None:
+    """Limit the depth and the number of values, one level at a time."""
+    level: list[Any] = [document]
+    depth, count = 0, 1
+    while level:
+        children: list[Any] = []
+        for value in level:
+            if isinstance(value, dict):
+                children.extend(value.values())
+            elif isinstance(value, list):
+                children.extend(value)
+        count += len(children)
+        JSON_VALUES.check(count)
+        JSON_DEPTH.check(depth)
+        level = children
+        depth += 1
 
 
 def load_file(data: bytes) -> Any:
-    """Read a file that holds exactly one document; as ``load``, but errors name the line."""
+    """Decode a file that holds exactly one document, without limits. Errors name the line."""
     text = _decode(data).strip(_SPACE)
     if not text:
         raise ValueError("it is empty")
     try:
-        value, end = _read(text)
+        value, end = _read(text, _DECODER)
     except ValueError as error:
         cause = error.__cause__
         line = f"line {cause.lineno}: " if isinstance(cause, json.JSONDecodeError) else ""
@@ -62,12 +117,12 @@ def _decode(data: bytes) -> str:
         raise ValueError(f"no {shown} text at byte {error.start}") from error
 
 
-def _read(document: str) -> tuple[Any, int]:
+def _read(document: str, decoder: json.JSONDecoder) -> tuple[Any, int]:
     """Return the document at the beginning of a text, and where it ends."""
     if not document:
         raise ValueError("EOF")
     try:
-        return _DECODER.raw_decode(document)
+        return decoder.raw_decode(document)
     except json.JSONDecodeError as error:
         if error.pos >= len(document.rstrip(_SPACE)) or "Unterminated" in error.msg:
             raise ValueError("unexpected EOF") from error
@@ -150,9 +205,12 @@ class Members:
     def texts(self, name: str, kind: str) -> tuple[str, ...]:
         """Return an array of texts; empty when it is missing."""
         items = self.typed(name, list, f"[]{kind}") or ()
-        return tuple(
-            [Members({name: item}, self._inside, "").text(name, "", kind) for item in items]
-        )
+        return tuple([self._item(name, item, kind) for item in items])
+
+    def _item(self, name: str, item: Any, kind: str) -> str:
+        if isinstance(item, str) and item.isascii():
+            return item
+        return Members({name: item}, self._inside, "").text(name, "", kind)
 
     def boolean(self, name: str) -> bool:
         """Return a boolean; False when it is missing."""

@@ -37,7 +37,7 @@ class Limit(NamedTuple):
     """A singular noun phrase that starts the error message, such as "the number of tags"."""
     maximum: int
     unit: str = ""
-    """``"bytes"``, ``"characters"``, or empty for a count."""
+    """A plural noun such as ``"bytes"`` or ``"characters"``, or empty for a count."""
 
     def check(self, actual: int) -> None:
         """Raise ``LimitError`` if ``actual`` exceeds the maximum."""
@@ -63,13 +63,93 @@ def text_bytes(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode("utf-8", "surrogatepass"))
 
 
+# -- JSON request bodies --------------------------------------------------------------------------
+
+JSON_DEPTH: Final = Limit("JSON bodies", "the nesting depth of a body", 32)
+JSON_VALUES: Final = Limit("JSON bodies", "the number of values in a body", 65_536)
+UNKNOWN_FIELDS: Final = Limit(
+    "JSON bodies", "the number of different unknown fields in a registration or transaction", 64
+)
+
 # -- Catalog --------------------------------------------------------------------------------------
 
+NAME: Final = Limit("catalog", "the name or ID of a node or service", KIB, "bytes")
+ADDRESS: Final = Limit("catalog", "the address of a node or service", KIB, "bytes")
+TAGGED_ADDRESSES: Final = Limit("catalog", "the number of tagged addresses", 64)
 TAGS: Final = Limit("catalog", "the number of tags", 1024)
+TAGS_SIZE: Final = Limit("catalog", "the total size of the tags", 64 * KIB, "bytes")
+NODE_META_PAIRS: Final = Limit("catalog", "the number of node metadata pairs", 1024)
+# The three limits on service metadata are Consul's (agent/structs/structs.go).
+SERVICE_META_PAIRS: Final = Limit("catalog", "the number of service metadata pairs", 64)
+SERVICE_META_KEY: Final = Limit("catalog", "a service metadata key", 128, "bytes")
+SERVICE_META_VALUE: Final = Limit("catalog", "a service metadata value", 512, "bytes")
+CATALOG_RECORD: Final = Limit(
+    "catalog", "the total size of one node, service or check", 128 * KIB, "bytes"
+)
+
+# -- Health checks --------------------------------------------------------------------------------
+
+# Larger than NAME, because the default name and ID of a check contain those of its service.
+CHECK_NAME: Final = Limit("checks", "the name or ID of a check", 2 * KIB, "bytes")
+CHECK_HEADERS: Final = Limit("checks", "the number of HTTP header values of a check", 128)
+REQUEST_CHECKS: Final = Limit("checks", "the number of checks in one registration", 256)
+SERVICE_CHECKS: Final = Limit("checks", "the number of checks of one service instance", 256)
+NODE_CHECKS: Final = Limit("checks", "the number of node-level checks of one node", 1024)
+COPIED_TAGS: Final = Limit("checks", "the number of tags times the number of checks", 32_768)
+COPIED_TAGS_SIZE: Final = Limit(
+    "checks", "the size of the service name and tags times the number of checks", 512 * KIB, "bytes"
+)
+CHECKS_SIZE: Final = Limit(
+    "checks", "the total size of the checks of one service instance or node", MIB, "bytes"
+)
+WRITTEN_CHECKS_SIZE: Final = Limit(
+    "checks", "the total size of the checks that one request writes", 4 * MIB, "bytes"
+)
+AFFECTED_CHECKS: Final = Limit(
+    "checks", "the number of stored checks of the services and nodes in one request", 16_384
+)
 
 # -- Sessions -------------------------------------------------------------------------------------
 
-SESSION_NAME: Final = Limit("sessions", "the name of a session", 4 * KIB, "bytes")
+SESSION_NAME: Final = Limit("sessions", "the name of a session", 8 * KIB, "bytes")
+SESSION_CHECKS: Final = Limit("sessions", "the number of checks of a session", 256)
+SESSION_CHECKS_SIZE: Final = Limit(
+    "sessions", "the total size of the check IDs of a session", 32 * KIB, "bytes"
+)
+
+# -- Prepared queries -----------------------------------------------------------------------------
+
+QUERY_NAME: Final = Limit("prepared queries", "the name of a query", 255, "characters")
+QUERY_SIZE: Final = Limit("prepared queries", "the size of a query as JSON", 32 * KIB, "bytes")
+QUERY_LIST: Final = Limit(
+    "prepared queries", "the number of items in a list or map of a query", 256
+)
+TEMPLATE_VARIABLES: Final = Limit("prepared queries", "the number of variables in a template", 256)
+TEMPLATE_OUTPUT: Final = Limit(
+    "prepared queries", "the total size of the values that a template inserts", 64 * KIB, "bytes"
+)
+
+# -- Filters and regular expressions --------------------------------------------------------------
+
+FILTER_LENGTH: Final = Limit("filters", "the length of a filter", 4096, "characters")
+FILTER_DEPTH: Final = Limit("filters", "the nesting depth of a filter", 32)
+# The limits below apply to all regular expressions of one filter, event or prepared query together.
+REGEX_LENGTH: Final = Limit(
+    "regular expressions", "the total length of the regular expressions", 4096, "characters"
+)
+REGEX_UNICODE_CLASSES: Final = Limit(
+    "regular expressions", "the number of Unicode classes such as \\pL", 16
+)
+REGEX_PROGRAM: Final = Limit(
+    "regular expressions", "the compiled size of the regular expressions", 5000, "instructions"
+)
+REGEX_GROUPS: Final = Limit(
+    "regular expressions", "the number of capturing groups in one regular expression", 64
+)
+# A step is one instruction of a regular expression on one byte of text: about 10 ns in the worst case.
+MATCH_COST: Final = Limit(
+    "regular expressions", "the cost of matching one item", 5_000_000, "steps"
+)
 
 # -- ACLs and logins ------------------------------------------------------------------------------
 
