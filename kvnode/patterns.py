@@ -1,15 +1,23 @@
-"""Regular expressions that clients send: Go's, which are RE2's."""
+"""Regular expressions that clients send. The syntax is RE2's, as in Go.
+
+RE2 matches in time proportional to the length of the text times the size of the compiled program, and a short
+pattern can compile to a large program. ``PatternBudget`` therefore limits the patterns of each request.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import lru_cache
+from typing import Any, Final
 
 import re2
 
-_OPTIONS = re2.Options()
-_OPTIONS.log_errors = False
-_OPTIONS.max_mem = 1 << 20  # for each pattern that is remembered
+from kvnode import limits
+
+_MEMORY_BYTES: Final = 1 << 20
+"""The memory that RE2 may use for a stored pattern, which an older version may have accepted."""
+_LIMITED_MEMORY_BYTES: Final = 128 << 10
+"""The same for a new pattern. RE2 stops compiling at this size, which is somewhat above ``REGEX_PROGRAM``."""
+_TOO_LARGE: Final = "pattern too large"
 
 _GO_REASONS = {
     "missing )": "missing closing )",
@@ -24,27 +32,76 @@ _GO_REASONS = {
 """RE2's reasons that Go words in another way."""
 
 
-@lru_cache(maxsize=32)
-def parse_pattern(pattern: str) -> Callable[[str], tuple[str, ...]]:
-    """Return what finds the first place in a text that fits a pattern: that place and its groups, or nothing.
+class Pattern:
+    """A compiled regular expression."""
 
-    RE2 takes time in proportion to the text, whatever the pattern (RC-67).
+    __slots__ = ("_search", "groups", "size")
+
+    def __init__(self, compiled: Any) -> None:
+        self._search = compiled.search
+        self.groups: int = compiled.groups
+        self.size: int = compiled.programsize
+        """The number of instructions."""
+
+    def __call__(self, text: str) -> tuple[str, ...]:
+        """Return the first match and its groups, or an empty tuple if there is no match."""
+        match = self._search(text)
+        return () if match is None else (match[0], *[group or "" for group in match.groups()])
+
+    def cost(self, text: str) -> int:
+        """Return the worst-case cost of a search, in the unit of ``limits.MATCH_COST``."""
+        return self.size * limits.text_bytes(text)
+
+
+class PatternBudget:
+    """Compiles the patterns of one request, and limits their total cost."""
+
+    def __init__(self) -> None:
+        self._length = self._unicode_classes = self._size = 0
+
+    def compile(self, source: str) -> Pattern:
+        """Compile a pattern.
+
+        Raises:
+            ValueError: The pattern is invalid, or the patterns so far exceed a limit.
+        """
+        self._length += len(source)
+        limits.REGEX_LENGTH.check(self._length)
+        # RE2 expands these while it parses, before its memory limit applies.
+        self._unicode_classes += source.count("\\p") + source.count("\\P")
+        limits.REGEX_UNICODE_CLASSES.check(self._unicode_classes)
+        pattern = _compile(source, _LIMITED_MEMORY_BYTES)
+        self._size += pattern.size
+        limits.REGEX_PROGRAM.check(self._size)
+        limits.REGEX_GROUPS.check(pattern.groups)
+        return pattern
+
+
+def parse_pattern(source: str) -> Pattern:
+    """Compile a stored pattern. Use ``PatternBudget`` for a pattern in a request.
 
     Raises:
-        ValueError: It is no regular expression; with Go's text.
+        ValueError: The pattern is invalid. The message is Go's.
     """
+    return _compile(source, _MEMORY_BYTES)
+
+
+@lru_cache(maxsize=32)
+def _compile(source: str, memory_bytes: int) -> Pattern:
+    options = re2.Options()
+    options.log_errors = False
+    options.max_mem = memory_bytes
     try:
-        search = re2.compile(pattern, _OPTIONS).search
+        return Pattern(re2.compile(source, options))
     except (re2.error, UnicodeEncodeError) as error:
-        told = error.args[0] if error.args else error
-        text = told.decode("utf-8", "replace") if isinstance(told, bytes) else str(told)
+        cause = error.args[0] if error.args else error
+        text = cause.decode("utf-8", "replace") if isinstance(cause, bytes) else str(cause)
+        if text.startswith(_TOO_LARGE):
+            limit = limits.REGEX_PROGRAM
+            raise limits.LimitError(
+                f"{limit.subject} exceeds the limit of {limit.shown()}"
+            ) from error
         reason, _, place = text.partition(": ")
         raise ValueError(
             f"error parsing regexp: {_GO_REASONS.get(reason, reason)}: `{place}`"
         ) from error
-
-    def find(text: str) -> tuple[str, ...]:
-        match = search(text)
-        return () if match is None else (match[0], *[group or "" for group in match.groups()])
-
-    return find

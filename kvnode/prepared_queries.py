@@ -16,9 +16,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
+from kvnode import limits
 from kvnode.errors import BadRequest, CorruptLog
 from kvnode.go_text import parse_duration_ns
-from kvnode.patterns import parse_pattern
+from kvnode.patterns import PatternBudget, parse_pattern
 from kvnode.store.acl import AclPut, AclRow, read_acl_row, read_acl_rows
 from kvnode.store.engine import Source
 from kvnode.store.records import SESSIONS, Session, decode_session, find
@@ -32,7 +33,7 @@ Pairs = tuple[tuple[str, str], ...]
 _QUERY: Final = "query"
 _NAME: Final = "query-name"
 """Kinds of rows."""
-NAME_CHARACTERS_MAX: Final = 255
+NAME_CHARACTERS_MAX: Final = limits.QUERY_NAME.maximum
 TEMPLATE: Final = "name_prefix_match"
 """The only type of templates."""
 _LOOKED_AT: Final = 100
@@ -52,6 +53,8 @@ class Selection(NamedTuple):
     ignored_checks: tuple[str, ...]
     node_meta: Pairs
     service_meta: Pairs
+    mesh_only: bool = False
+    """Select only instances in the service mesh (``Connect``). There is no mesh, so nothing is selected."""
 
     def takes(self, instance: Instance) -> bool:
         """Whether it finds an instance, which must come with its checks."""
@@ -60,7 +63,8 @@ class Selection(NamedTuple):
             check.status for check in instance.checks if check.check_id not in self.ignored_checks
         }
         return (
-            (states <= {PASSING} if self.only_passing else CRITICAL not in states)
+            not self.mesh_only
+            and (states <= {PASSING} if self.only_passing else CRITICAL not in states)
             and all(tag[1:] not in has if tag[:1] == "!" else tag in has for tag in self.tags)
             and set(self.node_meta) <= set(instance.node.meta)
             and set(self.service_meta) <= set(instance.service.meta)
@@ -115,6 +119,7 @@ class Query(NamedTuple):
             tuple(service["IgnoreCheckIDs"] or ()),
             tuple((service["NodeMeta"] or {}).items()),
             tuple((service["ServiceMeta"] or {}).items()),
+            bool(service.get("Connect")),
         )
 
     def shown(self) -> Json:
@@ -122,19 +127,39 @@ class Query(NamedTuple):
         indexes = {"CreateIndex": self.create_index, "ModifyIndex": self.modify_index}
         return {"ID": self.query_id, **self.definition, **indexes}
 
+    def document(self) -> bytes:
+        """Return the definition as it is stored."""
+        return json.dumps(self.definition, separators=(",", ":")).encode()
+
+    def check_template(self) -> None:
+        """Validate a new template, and raise ``ValueError`` if it is invalid or exceeds a limit."""
+        if not self.is_template:
+            return
+        limits.TEMPLATE_VARIABLES.check(json.dumps(self.definition["Service"]).count("${"))
+        try:
+            PatternBudget().compile(self.definition["Template"]["Regexp"])
+        except ValueError as error:
+            raise ValueError(f"Bad Regexp: {error}") from error
+        self.rendered(self.name)
+
     def rendered(self, text: str) -> Query:
-        """Return the query that a template is for a name.
+        """Return the query that a template produces for a name.
 
         Raises:
-            ValueError: There is ``${`` and nothing known behind it, or the pattern is none.
+            ValueError: A variable or the regular expression is invalid.
+            LimitError: The name makes the template too expensive to render.
         """
         template = self.definition["Template"]
         if not template["Type"]:
             return self
-        try:
-            groups = parse_pattern(template["Regexp"])(text) if template["Regexp"] else ()
-        except ValueError as error:
-            raise ValueError(f"Bad Regexp: {error}") from error
+        groups: tuple[str, ...] = ()
+        if template["Regexp"]:
+            try:
+                pattern = parse_pattern(template["Regexp"])
+            except ValueError as error:
+                raise ValueError(f"Bad Regexp: {error}") from error
+            limits.MATCH_COST.check(pattern.cost(text))
+            groups = pattern(text)
         known = {
             "name.full": text,
             "name.prefix": self.name,
@@ -142,7 +167,16 @@ class Query(NamedTuple):
             "agent.segment": "",
         }
 
+        inserted = 0
+
         def fill(place: re.Match[str]) -> str:
+            nonlocal inserted
+            value = value_of(place)
+            inserted += limits.text_bytes(value)
+            limits.TEMPLATE_OUTPUT.check(inserted)
+            return value
+
+        def value_of(place: re.Match[str]) -> str:
             variable, group = place.groups()
             if variable:
                 return known[variable]
@@ -204,7 +238,7 @@ def resolve(get: Get, text: str) -> Query | None:
     Of several templates the one with the longest name counts.
 
     Raises:
-        BadRequest: It is the id of a template, and that needs a name.
+        BadRequest: The text is the ID of a template, or rendering the template exceeds a limit.
     """
     found = find_query(get, text)
     if found is not None and found.is_template:
@@ -215,7 +249,10 @@ def resolve(get: Get, text: str) -> Query | None:
             break
         named = find_named(get, text[:end])
         found = named if named is not None and named.is_template else None
-    return None if found is None else found.rendered(text)
+    try:
+        return None if found is None else found.rendered(text)
+    except limits.LimitError as error:
+        raise BadRequest(f"failed to render the prepared query template: {error}") from error
 
 
 def _decode(row: AclRow) -> Query:
@@ -231,8 +268,7 @@ def _decode(row: AclRow) -> Query:
 
 def rows_with(query: Query) -> list[AclPut]:
     """Return the rows of a query."""
-    document = json.dumps(query.definition, separators=(",", ":")).encode()
-    rows = [AclPut(_QUERY, query.query_id, document)]
+    rows = [AclPut(_QUERY, query.query_id, query.document())]
     if query.has_name:
         rows.append(AclPut(_NAME, query.name.lower(), query.query_id.encode()))
     return rows

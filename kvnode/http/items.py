@@ -41,6 +41,7 @@ class Body:
         size: Bytes of the items so far, before they are indented.
         next_after: Of a page of keys, see ``paging``.
         summary: What the items amount to, where the head of the answer tells that.
+        stride: The number of steps between two checks of the time budget.
     """
 
     __slots__ = (
@@ -52,6 +53,7 @@ class Body:
         "layout",
         "next_after",
         "size",
+        "stride",
         "summary",
     )
 
@@ -61,6 +63,7 @@ class Body:
         self.size = 0
         self.next_after: bytes | None = None
         self.summary = ""
+        self.stride = 8
         self._bytes_max = bytes_max
         self._advice = advice
         self._count = 0
@@ -138,6 +141,7 @@ class Document:
         """See ``lists.Question``."""
         index, items = self.read(view)
         body = Body(bytes_max, _layout(items, pretty=self.pretty), "ask for less of it")
+        body.stride = 1  # one item may have hundreds of checks, or be expensive to filter
         return body, _steps(index, items, body)
 
 

@@ -24,8 +24,6 @@ from kvnode.store.store import Moment, Store
 from kvnode.store.view import View
 from kvnode.turns import Share
 
-_STEPS = 8
-"""Rows between two looks at the clock."""
 _STEPS_BYTES = 256 * 1024
 """Rows that are longer together are fewer: what a row costs depends on its value."""
 
@@ -213,7 +211,7 @@ class _Job:
         try:
             while True:
                 enough = body.size + _STEPS_BYTES
-                for _ in range(_STEPS):
+                for _ in range(body.stride):
                     index = step()
                     if body.size > enough:
                         break

@@ -11,7 +11,7 @@
 
 They are evaluated on the JSON that would be answered, so the names are those of its members
 (``filter_fields``). A path through a list means any of its items. Regular expressions are RE2's, as in Go:
-their time is linear to the text.
+their time is linear in the text. ``kvnode.limits`` limits their size and the cost of each item.
 """
 
 from __future__ import annotations
@@ -20,16 +20,19 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from kvnode import limits
 from kvnode.errors import BadRequest
 from kvnode.go_text import quote
 from kvnode.http.registry.filter_fields import ZERO, Field, Kind, parse_value
-from kvnode.patterns import parse_pattern
+from kvnode.patterns import PatternBudget
 
 Filter = Callable[[Any], bool]
 """Whether an item of the answer is wanted."""
 
-LENGTH_MAX: Final = 4096
-DEPTH_MAX: Final = 32
+LENGTH_MAX: Final = limits.FILTER_LENGTH.maximum
+DEPTH_MAX: Final = limits.FILTER_DEPTH.maximum
+_COMPARISON_COST: Final = 200
+"""The cost of any comparison, in the unit of ``limits.MATCH_COST``."""
 _TOKEN: Final = re.compile(
     r"""\s*(?:(==|!=|[().\[\]])|"((?:[^"\\]|\\.)*)"|`([^`]*)`|(-?[0-9]+\.[0-9]+(?![\w.])|[A-Za-z0-9_/:-]+))"""
 )
@@ -59,10 +62,32 @@ def parse_filter(expression: str, answer: Field) -> Filter:
     """
     if len(expression) > LENGTH_MAX:
         raise _mistake(f"it is longer than {LENGTH_MAX} characters")
-    parser = _Parser(_tokens(expression), answer)
-    found = parser.any_of(0)
+    budget = _Budget()
+    parser = _Parser(_tokens(expression), answer, budget)
+    matches = parser.any_of(0)
     parser.end()
-    return found
+
+    def evaluate(item: Any) -> bool:
+        budget.item_cost = 0
+        return matches(item)
+
+    return evaluate
+
+
+class _Budget:
+    """Tracks the cost of one filter. An item is evaluated without yielding to the event loop."""
+
+    def __init__(self) -> None:
+        self.patterns = PatternBudget()
+        self.item_cost = 0
+
+    def charge(self, cost: int) -> None:
+        """Account for a comparison before it runs, and raise ``BadRequest`` if it costs too much."""
+        self.item_cost += _COMPARISON_COST + cost
+        try:
+            limits.MATCH_COST.check(self.item_cost)
+        except limits.LimitError as error:
+            raise BadRequest(f"Failed to evaluate the filter: {error}; simplify it") from error
 
 
 def _mistake(reason: str) -> BadRequest:
@@ -90,8 +115,9 @@ def _tokens(expression: str) -> list[Token]:
 class _Parser:
     """Goes through the tokens once."""
 
-    def __init__(self, tokens: list[Token], answer: Field) -> None:
+    def __init__(self, tokens: list[Token], answer: Field, budget: _Budget) -> None:
         self._tokens = tokens
+        self._budget = budget
         self._answer = answer
         self._at = 0
 
@@ -133,20 +159,25 @@ class _Parser:
             value = self._value()
             negated = self._take("not")
             self._need("in")
-            return _compare(self._answer, self._selector(), "In", value, negated=negated)
+            return self._compare(self._selector(), "In", value, negated=negated)
         path = self._selector()
         for sign in ("==", "!="):
             if self._take(sign):
-                return _compare(self._answer, path, "Equal", self._value(), negated=sign == "!=")
+                return self._compare(path, "Equal", self._value(), negated=sign == "!=")
         if self._take("is"):
             negated = self._take("not")
             self._need("empty")
-            return _compare(self._answer, path, "Is Empty", "", negated=negated)
+            return self._compare(path, "Is Empty", "", negated=negated)
         negated = self._take("not")
         for word, operator in (("contains", "In"), ("matches", "Matches")):
             if self._take(word):
-                return _compare(self._answer, path, operator, self._value(), negated=negated)
+                return self._compare(path, operator, self._value(), negated=negated)
         raise _mistake(f"a comparison is expected behind {'.'.join(path)!r}")
+
+    def _compare(
+        self, path: tuple[str, ...], operator: str, value: str, *, negated: bool
+    ) -> Filter:
+        return _compare(self._answer, path, operator, value, self._budget, negated=negated)
 
     def _selector(self) -> tuple[str, ...]:
         path = [self._name()]
@@ -196,8 +227,9 @@ class _Parser:
 
 
 def _compare(
-    answer: Field, path: tuple[str, ...], operator: str, value: str, *, negated: bool
-) -> Filter:
+    answer: Field, path: tuple[str, ...], operator: str, value: str, budget: _Budget,
+    *, negated: bool,
+) -> Filter:  # fmt: skip
     """Build one comparison.
 
     Raises:
@@ -215,27 +247,37 @@ def _compare(
     except ValueError as error:
         reason = f"Failed to coerce value {quote(value)} for selector {selector}: {error}"
         raise _mistake(reason) from error
-    holds = _test(operator, wanted)
+    holds = _test(operator, wanted, budget)
     test: Filter = (lambda found: not holds(found)) if negated else holds
     # What is not in a map equals nothing and is in nothing, and it is empty.
     return _reach(answer, path, test, absent=negated is not (operator == "Is Empty"))
 
 
-def _test(operator: str, wanted: Any) -> Filter:
-    match operator:
-        case "Equal":
-            return lambda found: bool(found == wanted)
-        case "In":
-            return lambda found: wanted in found
-        case "Matches":
-            try:
-                find = parse_pattern(wanted)
-            except ValueError as error:
-                reason = f"Failed to compile regular expression {quote(wanted)}: {error}"
-                raise _mistake(reason) from error
-            return lambda found: bool(find(found))
-        case _:
-            return lambda found: not found
+def _test(operator: str, wanted: Any, budget: _Budget) -> Filter:
+    """Return a function that applies an operator to a field's value and charges the budget."""
+    if operator == "Matches":
+        return _matcher(wanted, budget)
+
+    def test(found: Any) -> bool:
+        budget.charge(len(found) if operator == "In" else 0)
+        if operator == "Equal":
+            return bool(found == wanted)
+        return wanted in found if operator == "In" else not found
+
+    return test
+
+
+def _matcher(source: str, budget: _Budget) -> Filter:
+    try:
+        pattern = budget.patterns.compile(source)
+    except ValueError as error:
+        raise _mistake(f"Failed to compile regular expression {quote(source)}: {error}") from error
+
+    def matches(found: str) -> bool:
+        budget.charge(pattern.cost(found))
+        return bool(pattern(found))
+
+    return matches
 
 
 def _look_up(field: Field, path: tuple[str, ...]) -> Field:

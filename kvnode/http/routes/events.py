@@ -26,7 +26,7 @@ from kvnode.http.needs import by_data
 from kvnode.http.operations import EVENTS, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import DC, INTEGER, STALE, WAIT, Parameter
 from kvnode.http.router import Route
-from kvnode.patterns import parse_pattern
+from kvnode.patterns import PatternBudget, parse_pattern
 from kvnode.store.control import Event, EventFire
 from kvnode.store.registry_reads import Registry
 from kvnode.store.store import Moment, Store
@@ -34,6 +34,10 @@ from kvnode.store.view import View
 
 STEPS_AT_ONCE: Final = 1000
 """Events, services and matches that are looked at to find out whether a watcher has news."""
+_STEP_COST: Final = 2000
+"""The matching cost that counts as one step, in the unit of ``limits.MATCH_COST``."""
+_COMPILE_COST: Final = 100
+"""The cost of compiling one instruction. Stored events can hold more patterns than the cache does."""
 _LISTED_MAX: Final = 1000
 _NO_EVENT: Final = 1
 """The index of an empty list."""
@@ -168,12 +172,13 @@ class _Wanted:
 
 
 def _judge_filters(node: str, service: str, tag: str) -> None:
-    """Refuse what is no regular expression; the grammar is RE2's, as Go's is."""
+    """Reject filters that are not valid RE2 regular expressions, or that are too expensive."""
     if tag and not service:
         raise Refusal(500, "Cannot provide tag filter without service filter")
+    budget = PatternBudget()
     for what, pattern in (("node", node), ("service", service), ("tag", tag)):
         try:
-            parse_pattern(pattern)
+            budget.compile(pattern)
         except ValueError as error:
             raise Refusal(500, f"Invalid {what} filter: {error}") from error
 
@@ -197,7 +202,7 @@ def _meant(events: Iterable[Event], node: str, registry: Registry) -> Iterator[E
     services: dict[str, set[str]] | None = None
     fits = {("", ""): True}
     for event in events:
-        if event.node_filter and not _found(event.node_filter, node):
+        if event.node_filter and not (yield from _search(event.node_filter, node)):
             yield None
             continue
         filters = (event.service_filter, event.tag_filter) if event.service_filter else ("", "")
@@ -222,19 +227,25 @@ def _any_fits(services: dict[str, set[str]], service: str, tag: str) -> Generato
     """Whether there is such a service with such a tag."""
     for name, tags in services.items():
         yield
-        if not _found(service, name):
+        if not (yield from _search(service, name)):
             continue
         if not tag:
             return True
         for one in tags:
             yield
-            if _found(tag, one):
+            if (yield from _search(tag, one)):
                 return True
     return False
 
 
-def _found(pattern: str, value: str) -> bool:
-    return bool(parse_pattern(pattern)(value))
+def _search(source: str, value: str) -> Generator[None, None, bool]:
+    """Return whether a pattern matches. An expensive search counts as several steps."""
+    pattern = parse_pattern(source)
+    found = bool(pattern(value))
+    cost = pattern.size * _COMPILE_COST + pattern.cost(value)
+    for _ in range(min(cost // _STEP_COST, STEPS_AT_ONCE)):
+        yield
+    return found
 
 
 def _index(event: Event) -> int:
