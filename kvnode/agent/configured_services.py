@@ -108,6 +108,10 @@ class ConfiguredServices:
             except LevelTooLow as error:  # after the upgrade; the others need not wait for that
                 refusal = error
                 continue
+            except BadRequest as error:  # it exceeds a limit, so a retry would fail too
+                _warn(definition, str(error))
+                waiting.remove(one)
+                continue
             if isinstance(result.value, Refused):
                 if refusal is not None:  # it may be a check of a service that waits
                     continue

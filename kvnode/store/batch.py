@@ -143,6 +143,7 @@ class Batch:
         "session_index",
         "sessions",
         "tombstones_index",
+        "touched_nodes",
         "tree_tombstones",
     )
 
@@ -180,6 +181,8 @@ class Batch:
         """Index of the last event of this batch; 0: there was none."""
         self.instances: dict[bytes, bytes] = {}
         """For names of services a row that shows an instance, while it is there."""
+        self.touched_nodes: dict[bytes, int] = {}
+        """By folded node name, the index to which this batch has moved the indexes of all its services."""
         self.prepared: CarryOut | None = None
         """Carries out a command by what was computed before, see ``prepared``; None: nothing was."""
         self.prepared_rows: Prepared | None = None

@@ -124,6 +124,7 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
         yield from _set_service(batch, index, command.service)
     for check in command.checks:
         yield from set_check(batch, index, check, keep_status=command.keep_status)
+        yield
     if command.service is not None and command.replace_checks:
         kept = {fold(check.check_id) for check in command.checks}
         for check in (yield from _checks_of(batch, command.node, command.service.service_id)):
@@ -239,6 +240,13 @@ def touch(batch: Batch, index: int, name: str) -> None:
 
 
 def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
+    """Move the index of every service on a node, once for each entry.
+
+    A service that the entry writes afterwards moves its own index, so a second pass would change nothing.
+    """
+    if batch.touched_nodes.get(fold(node)) == index:
+        return
+    batch.touched_nodes[fold(node)] = index
     for row in (yield from _rows(batch, SERVICES, fold(node) + b"\0")):
         touch(batch, index, service_index_name(decode_service(*row).name))
         yield

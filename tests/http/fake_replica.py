@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.clocks.key_timers import KeyTimers
@@ -87,6 +88,7 @@ class FakeReplica:
         )
         self.delays = LockDelays(self.store, time.monotonic)
         self.clock = LeadingClock(time.monotonic)
+        self.growth = GrowthGuard(self.store)
         self.timers = SessionTimers(self.store, self.clock, self._end, lambda _node: True)
         self.key_timers = KeyTimers(self.store, self.clock, self.write)
         self.store.listeners[TtlChange] = self._on_ttl
@@ -185,6 +187,10 @@ class FakeReplica:
 
     def write(self, command: Command, done: Any) -> None:
         self.commands.append(command)
+        excess = self.growth.admit(command, self.next_index)
+        if excess is not None:
+            self._complete(lambda: done(None, excess))
+            return
         if isinstance(command, (KvLock, KvPut, Idempotent, Txn)):
             verdict = self.delays.judge(command)
             if isinstance(verdict, Result):

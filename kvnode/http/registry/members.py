@@ -1,11 +1,11 @@
-"""What may stand in a JSON body: one list of members for each kind of object.
+"""The fields that a JSON request body may contain: one set of rules for each type of object.
 
-A member is *done*; or it is *ignored*, for a reason that stands beside it; or it is *refused* with a
-sentence, because its sender would get something else than was asked for. A member that is in no list is
-ignored, unless it is nearly one of those that are done: then it is a slip of the pen, and refused with
-Consul's text. (Consul refuses all of them; version 0.1.0 took them, and programs rely on that.) One that
-says nothing is never refused: clients send all members of their types. Names match without regard to case
-and underscores, since they come as ``EnableTagOverride`` and as ``enable_tag_override``.
+A field is *implemented* (``done``), *ignored* for a stated reason, or *rejected* (``refused``) because
+ignoring it would change the meaning of the request. An unknown field is ignored, unless its name is close to
+that of an implemented field: then it is taken for a typo and rejected with Consul's message. Consul rejects
+all unknown fields, but version 0.1.0 accepted them and clients rely on that. A field with a zero value is
+never rejected, because clients send every field of their types. Names match regardless of case and
+underscores, since clients send both ``EnableTagOverride`` and ``enable_tag_override``.
 """
 
 from __future__ import annotations
@@ -16,41 +16,62 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.go_text import quote
 from kvnode.http.messages import Refusal
+from kvnode.limits import UNKNOWN_FIELDS
 
 ALIKE: Final = 0.75
-"""So alike (``difflib``) is a misspelt name to the right one: ``Val`` and ``Value``, ``Tag`` and ``Tags``."""
+"""The ``difflib`` ratio from which a name counts as a typo: ``Val`` for ``Value``, ``Tag`` for ``Tags``."""
+_TYPO_LENGTH_MAX: Final = 64
+"""A longer name is not similar enough to any implemented field."""
 
 
 class Rules(NamedTuple):
-    """The members of one kind of object."""
+    """The fields of one type of object."""
 
     done: frozenset[str]
+    """The implemented fields. If it is empty, no unknown field is taken for a typo."""
     ignored: Mapping[str, str]
-    """By name: why nobody misses anything."""
+    """The reason why ignoring the field is harmless, by name."""
     refused: Mapping[str, str]
-    """By name: what is answered when the member says anything."""
+    """The error message for a non-zero value, by name."""
     usual: frozenset[str]
-    """Those that are done, as nearly everybody spells them."""
+    """The implemented fields in their usual spelling."""
 
-    def look_at(self, given: Any) -> None:
-        """Judge the members of an object; anything else is not looked at.
+
+class FieldChecker:
+    """Checks the field names of all objects in one request body.
+
+    Searching for a typo is slow, so it is done once for each unknown name, and their number is limited.
+    """
+
+    def __init__(self) -> None:
+        self._unknown: set[tuple[frozenset[str], str]] = set()
+
+    def check(self, given: Any, rules: Rules) -> None:
+        """Check the fields of an object. Values of other types are left to the caller.
 
         Raises:
-            ValueError: There is a misspelt one; with Consul's text.
-            Refusal: There is one that is refused.
+            ValueError: A field is misspelled, or there are too many unknown fields.
+            Refusal: A field is not supported.
         """
         for name, value in given.items() if isinstance(given, dict) else ():
-            if name in self.usual:
+            if name in rules.usual:
                 continue
             key = plain(name)
-            if key in self.done or key in self.ignored or not says_something(value):
+            if key in rules.done or key in rules.ignored or not says_something(value):
                 continue
-            if key in self.refused:
-                raise Refusal(500 if key in _SCRIPTS else 400, self.refused[key])
+            if key in rules.refused:
+                raise Refusal(500 if key in _SCRIPTS else 400, rules.refused[key])
             if key in _ENTERPRISE and value != "default":
                 raise ValueError(f"json: unknown field {quote(name)} - {_ENTERPRISE[key]}")
-            if get_close_matches(key, self.done, n=1, cutoff=ALIKE):
+            if rules.done and self._is_typo(key, rules.done):
                 raise ValueError(f"json: unknown field {quote(name)}")
+
+    def _is_typo(self, key: str, known: frozenset[str]) -> bool:
+        if (known, key) in self._unknown:
+            return False
+        self._unknown.add((known, key))
+        UNKNOWN_FIELDS.check(len(self._unknown))
+        return len(key) <= _TYPO_LENGTH_MAX and bool(get_close_matches(key, known, 1, ALIKE))
 
 
 def plain(name: str) -> str:
@@ -84,7 +105,7 @@ _ENTERPRISE: Final = {
 }
 """In every object; the default one is the one that everybody has."""
 
-_TOKEN: Final = {"Token": "there are no access rules, so every token is as good as none"}
+_TOKEN: Final = {"Token": "the token of the request authorizes it"}
 _INDEXES: Final = dict.fromkeys(
     ("CreateIndex", "ModifyIndex"), "the cluster sets them; clients send back what they have read"
 )
@@ -213,6 +234,19 @@ TXN_NODE: Final = _rules(
     _INDEXES | _LOCALITY | {"Datacenter": "there is one"},
     _PEERS,
 )
-"""``txn``, whose services and checks are as in ``catalog/register``.
+"""``txn``, whose services and checks are as in ``catalog/register``."""
 
-A session's body has no list: in Consul, too, what it does not know there is ignored."""
+# -- sessions and prepared queries: Consul ignores unknown fields in these, so typos are not reported ------
+
+SESSION: Final = _rules("", {}, {})
+"""``session/create`` and its ``ServiceChecks``. Only namespaces and partitions are rejected."""
+
+QUERY: Final = _rules(
+    "",
+    {},
+    {
+        name: f"Invalid prepared query: {name} is not supported, because there is no cluster peering"
+        for name in ("Peer", "SamenessGroup", "Targets")
+    },
+)
+"""A prepared query, its ``Service`` and its ``Failover``."""

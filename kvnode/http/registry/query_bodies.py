@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from kvnode import limits
 from kvnode.go_json import Members, load
 from kvnode.go_text import parse_duration_ns
 from kvnode.http.messages import Refusal
+from kvnode.http.registry.members import QUERY, FieldChecker
 from kvnode.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, Query
 
 
@@ -15,7 +17,9 @@ def read_query(body: bytes) -> Query:
         Refusal: It cannot be read.
     """
     try:
-        members = Members(load(body), "", "structs.PreparedQuery")
+        document = load(body)
+        FieldChecker().check(document, QUERY)
+        members = Members(document, "", "structs.PreparedQuery")
         template = _inner(members, "Template", "QueryTemplateOptions")
         service = _inner(members, "Service", "ServiceQuery")
         failover = _inner(service, "Failover", "QueryDatacenterOptions")
@@ -44,23 +48,31 @@ def read_query(body: bytes) -> Query:
             },
             "DNS": {"TTL": _inner(members, "DNS", "QueryDNSOptions").text("TTL")},
         }
-        return Query(members.text("ID"), definition)
+        query = Query(members.text("ID"), definition)
+        limits.QUERY_SIZE.check(len(query.document()))
     except ValueError as error:
         raise Refusal(400, f"Request decode failed: {error}") from error
+    return query
 
 
 def _inner(members: Members, name: str, kind: str) -> Members:
+    FieldChecker().check(members.get(name), QUERY)
     return Members(members.get(name), f".{name}", f"structs.{kind}")
 
 
 def _texts(members: Members, name: str) -> list[str] | None:
-    return None if members.get(name) is None else list(members.texts(name, "string"))
+    given = members.typed(name, list, "[]string")
+    if given is None:
+        return None
+    limits.QUERY_LIST.check(len(given))
+    return list(members.texts(name, "string"))
 
 
 def _pairs(members: Members, name: str) -> dict[str, str] | None:
     given = members.typed(name, dict, "map[string]string")
     if given is None:
         return None
+    limits.QUERY_LIST.check(len(given))
     return {
         key: Members({key: text}, f".{name}", "").text(key) for key, text in sorted(given.items())
     }
@@ -83,7 +95,7 @@ def check_template(query: Query) -> None:
     if template not in ("", TEMPLATE):
         raise Refusal(500, f"failed compiling template: Bad Template.Type '{template}'")
     try:
-        query.rendered(query.name)
+        query.check_template()
     except ValueError as error:
         raise Refusal(500, f"failed compiling template: {error}") from error
 

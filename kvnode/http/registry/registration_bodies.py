@@ -12,13 +12,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from kvnode import limits
+from kvnode.catalog.validation import validate
 from kvnode.go_json import Members, load
 from kvnode.go_text import parse_duration_ns
 from kvnode.http.messages import Refusal
 from kvnode.http.registry import members as known
+from kvnode.http.registry.members import FieldChecker
 from kvnode.store.registry import Deregister, Register
 from kvnode.store.registry_records import (
     CRITICAL,
+    MEMBER_CHECK,
+    MEMBER_SERVICE,
     PASSING,
     WARNING,
     Check,
@@ -37,14 +42,14 @@ _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _INTERVAL: Final = "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"
 
 
-def _members(value: Any, rules: known.Rules, where: str = "") -> Members:
-    """Take an object; its members lose their underscores.
+def _members(fields: FieldChecker, value: Any, rules: known.Rules, where: str = "") -> Members:
+    """Check the fields of an object, and remove the underscores from their names.
 
     Raises:
-        ValueError: It is none, or there is an unknown member in it.
-        Refusal: There is one that is refused.
+        ValueError: The value is not an object, or a field is misspelled.
+        Refusal: A field is not supported.
     """
-    rules.look_at(value)
+    fields.check(value, rules)
     if isinstance(value, dict):
         value = {name.replace("_", ""): member for name, member in value.items()}
     return Members(value, where, "struct")
@@ -68,18 +73,26 @@ def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
     Raises:
         Refusal: It cannot be registered.
     """
+    fields = FieldChecker()
     with _decoding():
-        members = _members(load(body), known.SERVICE)
+        members = _members(fields, load(body), known.SERVICE)
         name = members.text("Name")
-        service = _service(members, node, members.text("ID") or name, name)
+        service = _service(fields, members, node, members.text("ID") or name, name)
         raw = [members.get("Check"), *(members.typed("Checks", list, "[]structs.Checks") or ())]
-        wanted = [_members(item, known.CHECK, ".Checks") for item in raw if item]
+        raw = [item for item in raw if item]
+        limits.REQUEST_CHECKS.check(len(raw))
+        wanted = [_members(fields, item, known.CHECK, ".Checks") for item in raw]
         definitions = [_definition(item) for item in wanted]
     if not name:
         raise Refusal(400, "Missing service name")
     if _is_any(service.address):
         raise Refusal(400, "Invalid service address")
     _check_weights(service)
+    if fold(service.service_id) == fold(MEMBER_SERVICE):
+        raise Refusal(
+            400, f'Invalid service: the ID "{MEMBER_SERVICE}" is reserved for the cluster'
+        )
+    check_limits(service)  # before its name and ID are copied into the checks
     service = _with_default_addresses(service)
     checks = []
     for number, (item, definition) in enumerate(zip(wanted, definitions, strict=True), 1):
@@ -87,7 +100,7 @@ def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
         check = _check(item, definition, node, f"service:{service.service_id}{suffix}")
         if not check.name:
             check = check._replace(name=f"Service '{service.name}' check")
-        checks.append(check._replace(service_id=service.service_id))
+        checks.append(_agent_check(check, service.service_id))
     return Register(
         node, service=service, checks=tuple(checks), keep_status=True, replace_checks=replace_checks
     )
@@ -95,8 +108,9 @@ def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
 
 def agent_check(body: bytes, node: str) -> Register:
     """Read ``PUT /v1/agent/check/register``; errors as ``agent_service``."""
+    fields = FieldChecker()
     with _decoding():
-        members = _members(load(body), known.CHECK)
+        members = _members(fields, load(body), known.CHECK)
         definition = _definition(members)
         name, status = members.text("Name"), members.text("Status")
         service_id = members.text("ServiceID")
@@ -104,14 +118,24 @@ def agent_check(body: bytes, node: str) -> Register:
         raise Refusal(400, "Missing check name")
     if status and status not in STATUSES:
         raise Refusal(400, "Bad check status")
-    check = _check(members, definition, node, name)._replace(service_id=service_id)
+    check = _agent_check(_check(members, definition, node, name), service_id)
     return Register(node, checks=(check,), keep_status=definition.ttl_ns > 0)
+
+
+def _agent_check(check: Check, service_id: str) -> Check:
+    """Attach a check of this agent to its service, if it has one, and validate it."""
+    if fold(check.check_id) == fold(MEMBER_CHECK):
+        raise Refusal(400, f'Invalid check: the ID "{MEMBER_CHECK}" is reserved for the cluster')
+    check = check._replace(service_id=service_id)
+    check_limits(check)
+    return check
 
 
 def status_update(body: bytes) -> tuple[str, str]:
     """Read ``PUT /v1/agent/check/update/<id>``: status and output; errors as ``agent_service``."""
+    fields = FieldChecker()
     with _decoding():
-        members = _members(load(body), known.STATUS)
+        members = _members(fields, load(body), known.STATUS)
         status, output = members.text("Status"), members.text("Output")
     if status not in STATUSES:
         raise Refusal(400, f"Invalid check status: '{status}'")
@@ -174,6 +198,7 @@ def _kind(definition: CheckDefinition) -> str:
 
 def _definition(members: Members) -> CheckDefinition:
     headers = members.typed("Header", dict, "map[string][]string") or {}
+    limits.CHECK_HEADERS.check(len(headers))
     return CheckDefinition(
         members.text("HTTP"),
         members.text("Method"),
@@ -211,17 +236,19 @@ def _check_weights(service: Service) -> None:
 
 def catalog_registration(body: bytes, datacenter: str) -> Register:
     """Read ``PUT /v1/catalog/register``; errors as ``agent_service``."""
+    fields = FieldChecker()
     with _decoding():
-        members = _members(load(body), known.CATALOG)
+        members = _members(fields, load(body), known.CATALOG)
         node = _node(members)
         foreign = members.text("Datacenter") not in ("", datacenter)
         skip = members.boolean("SkipNodeUpdate")
-        service = _catalog_service(members, node.name)
+        service = _catalog_service(fields, members, node.name)
         raw = [*(members.typed("Checks", list, "[]structs.Checks") or ()), members.get("Check")]
+        raw = [item for item in raw if item is not None]
+        limits.REQUEST_CHECKS.check(len(raw))
         checks = [
-            _catalog_check(_members(item, known.CATALOG_CHECK, ".Check"), node)
+            _catalog_check(fields, _members(fields, item, known.CATALOG_CHECK, ".Check"), node)
             for item in raw
-            if item is not None
         ]
     if foreign:
         raise Refusal(500, "No path to datacenter")
@@ -230,13 +257,16 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
     if not node.address and not skip:
         raise Refusal(500, "Must provide address if SkipNodeUpdate is not set")
     _check_node_id(node)
+    check_limits(node)
     if service is not None:
         _check_catalog_service(service)
+        check_limits(service)
     for check in checks:
         if check.node != node.name:
             raise Refusal(500, f'check node "{check.node}" does not match node "{node.name}"')
         if not check.check_id:
             raise Refusal(500, "failed inserting check: Must provide a check name or id")
+        check_limits(check)
     return Register(node.name, node, service, tuple(checks), skip_node_update=skip)
 
 
@@ -245,8 +275,8 @@ def _node(members: Members, meta: str = "NodeMeta") -> Node:
         members.text("ID"),
         members.text("Node"),
         members.text("Address"),
-        _pairs(members, "TaggedAddresses"),
-        _pairs(members, meta),
+        _pairs(members, "TaggedAddresses", limits.TAGGED_ADDRESSES),
+        _pairs(members, meta, limits.NODE_META_PAIRS),
     )
 
 
@@ -257,13 +287,13 @@ def _check_node_id(node: Node) -> None:
         raise Refusal(500, "Bad node ID: uuid is improperly formatted")
 
 
-def _catalog_service(members: Members, node: str) -> Service | None:
+def _catalog_service(fields: FieldChecker, members: Members, node: str) -> Service | None:
     wanted = members.get("Service")
     if wanted is None:
         return None
-    inner = _members(wanted, known.CATALOG_SERVICE, ".Service")
+    inner = _members(fields, wanted, known.CATALOG_SERVICE, ".Service")
     name = inner.text("Service")
-    return _service(inner, node, inner.text("ID") or name, name)
+    return _service(fields, inner, node, inner.text("ID") or name, name)
 
 
 def _check_catalog_service(service: Service) -> None:
@@ -275,10 +305,10 @@ def _check_catalog_service(service: Service) -> None:
         raise Refusal(500, "Must provide service name")
 
 
-def _catalog_check(members: Members, node: Node) -> Check:
+def _catalog_check(fields: FieldChecker, members: Members, node: Node) -> Check:
     name = members.text("Name")
     definition = _definition(
-        _members(members.get("Definition"), known.CATALOG_DEFINITION, ".Definition")
+        _members(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition")
     )
     kind = "http" if definition.http else "tcp" if definition.tcp else ""
     return Check(
@@ -296,8 +326,9 @@ def _catalog_check(members: Members, node: Node) -> Check:
 
 def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
     """Read ``PUT /v1/catalog/deregister``; errors as ``agent_service``."""
+    fields = FieldChecker()
     with _decoding():
-        members = _members(load(body), known.DEREGISTRATION)
+        members = _members(fields, load(body), known.DEREGISTRATION)
         wanted = Deregister(
             members.text("Node"), members.text("ServiceID"), members.text("CheckID")
         )
@@ -313,7 +344,7 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
 # -- what a transaction is told -------------------------------------------------------------------
 
 
-def txn_record(kind: str, operation: Members) -> tuple[Record, int]:
+def txn_record(fields: FieldChecker, kind: str, operation: Members) -> tuple[Record, int]:
     """Read the node, service or check of an operation, and the ModifyIndex that it names.
 
     Raises:
@@ -321,18 +352,18 @@ def txn_record(kind: str, operation: Members) -> tuple[Record, int]:
     """
     value = operation.get(kind)
     if kind == "Node":
-        members = _members(value, known.TXN_NODE, ".Node")
+        members = _members(fields, value, known.TXN_NODE, ".Node")
         return _node(members, "Meta"), members.uint("ModifyIndex")
     node = operation.text("Node")
     if kind == "Service":
-        members = _members(value, known.CATALOG_SERVICE, ".Service")
+        members = _members(fields, value, known.CATALOG_SERVICE, ".Service")
         name = members.text("Service")
-        service = _service(members, node, members.text("ID"), name)
+        service = _service(fields, members, node, members.text("ID"), name)
         if service.weights == (0, 0):
             service = service._replace(weights=(1, 1))
         return service, members.uint("ModifyIndex")
-    members = _members(value, known.CATALOG_CHECK, ".Check")
-    check = _catalog_check(members, Node("", "", ""))._replace(type="")  # as in Consul
+    members = _members(fields, value, known.CATALOG_CHECK, ".Check")
+    check = _catalog_check(fields, members, Node("", "", ""))._replace(type="")  # as in Consul
     return check, members.uint("ModifyIndex")
 
 
@@ -358,13 +389,24 @@ def check_txn_record(record: Record) -> Record:
 # -- pieces ---------------------------------------------------------------------------------------
 
 
-def _service(members: Members, node: str, service_id: str, name: str) -> Service:
+def check_limits(record: Record) -> None:
+    """Raise a ``Refusal`` if a record exceeds a limit or misuses a reserved ID."""
+    try:
+        validate(record)
+    except ValueError as error:
+        raise Refusal(400, f"Invalid {type(record).__name__.lower()}: {error}") from error
+
+
+def _service(
+    fields: FieldChecker, members: Members, node: str, service_id: str, name: str
+) -> Service:
     weights = members.get("Weights")
-    weighed = _members(weights, known.WEIGHTS, ".Weights")
+    weighed = _members(fields, weights, known.WEIGHTS, ".Weights")
     tagged = members.typed("TaggedAddresses", dict, "map[string]structs.ServiceAddress") or {}
+    limits.TAGGED_ADDRESSES.check(len(tagged))
     addresses = []
     for kind, value in sorted(tagged.items()):
-        address = _members(value, known.ADDRESS, ".TaggedAddresses")
+        address = _members(fields, value, known.ADDRESS, ".TaggedAddresses")
         addresses.append((kind, address.text("Address"), address.integer("Port")))
     return Service(
         node,
@@ -373,15 +415,16 @@ def _service(members: Members, node: str, service_id: str, name: str) -> Service
         members.texts("Tags", "string"),
         members.text("Address"),
         tuple(addresses),
-        _pairs(members, "Meta"),
+        _pairs(members, "Meta", limits.SERVICE_META_PAIRS),
         members.integer("Port"),
         (1, 1) if weights is None else (weighed.integer("Passing"), weighed.integer("Warning")),
         members.boolean("EnableTagOverride"),
     )
 
 
-def _pairs(members: Members, name: str) -> Pairs:
+def _pairs(members: Members, name: str, limit: limits.Limit) -> Pairs:
     given = members.typed(name, dict, "map[string]string") or {}
+    limit.check(len(given))
     inner = {key: Members({key: text}, f".{name}", "").text(key) for key, text in given.items()}
     return tuple(sorted(inner.items()))
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
+from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.errors import BadRequest
 from kvnode.go_text import quote
 from kvnode.http.context import HttpSettings
@@ -254,7 +255,7 @@ class RegistrationRoutes:
         if enable not in TRUE | FALSE:
             raise Refusal(400, f"Invalid value for enable: {quote(enable)}")
         what = "service" if service_id else "node"
-        check_id = f"_service_maintenance:{service_id}" if service_id else "_node_maintenance"
+        check_id = SERVICE_MAINTENANCE + service_id if service_id else NODE_MAINTENANCE
         write = self._write(Deregister(self._node, check_id=check_id))
         if enable in TRUE:
             check = Check(

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import math
 import uuid
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import Any, Final
 
+from kvnode import limits
 from kvnode.acl.commands import Need
 from kvnode.acl.rules import Access
 from kvnode.go_json import Members, load
@@ -20,6 +20,7 @@ from kvnode.http.needs import by_data
 from kvnode.http.operations import SESSIONS, Ask, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import BLOCKING, DC, IDEMPOTENCY_KEY, PRETTY, READING
 from kvnode.http.query import Options
+from kvnode.http.registry.members import SESSION, FieldChecker
 from kvnode.http.router import Route
 from kvnode.http.session_ids import canonical
 from kvnode.store.fields import is_session_id
@@ -187,9 +188,11 @@ def _watch(session_id: str, options: Options) -> Watch | None:
 
 def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
     try:
-        members = Members(load(body) if body else None, "", "structs.Session")
+        members = _members(load(body) if body else None, "", "structs.Session")
         node_checks, service_checks = _checks(members)
         name, node = members.text("Name"), members.text("Node", settings.node_name)
+        limits.SESSION_NAME.check_text(name)
+        limits.NAME.check_text(node)
         lock_delay_ns = _lock_delay_ns(members.get("LockDelay"))
         behavior, ttl = members.text("Behavior"), members.text("TTL")
     except ValueError as error:
@@ -219,18 +222,31 @@ def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
     )
 
 
+def _members(value: Any, where: str, kind: str) -> Members:
+    FieldChecker().check(value, SESSION)
+    return Members(value, where, kind)
+
+
 def _checks(members: Members) -> tuple[tuple[str, ...], tuple[tuple[str, str], ...]]:
-    """Return the checks that a session depends on: of its node, and of services."""
-    checks: tuple[str, ...] = (NODE_CHECK,)
-    for name in ("NodeChecks", "Checks"):  # the second is the old name
-        if name in members:
-            checks = members.texts(name, "types.CheckID")
-            break
+    """Return the IDs of a session's node checks, and the ID and namespace of its service checks.
+
+    ``Checks`` is the older name of ``NodeChecks``. As in Consul, a session depends on both lists, unless
+    ``NodeChecks`` is present and empty.
+    """
+    checks = members.texts("NodeChecks", "types.CheckID")
+    older = members.texts("Checks", "types.CheckID")
     services = members.get("ServiceChecks") or []
     if not isinstance(services, list):
-        services = [services]  # refused below, with its type
-    pairs = [Members(item, ".ServiceChecks", "structs.ServiceCheck") for item in services]
-    return checks, tuple([(pair.text("ID"), pair.text("Namespace")) for pair in pairs])
+        services = [services]  # rejected below, with its type
+    limits.SESSION_CHECKS.check(len(checks) + len(older) + len(services))
+    if "NodeChecks" not in members:
+        checks = older if "Checks" in members else (NODE_CHECK,)
+    elif checks:
+        checks += tuple([check_id for check_id in older if check_id not in checks])
+    items = [_members(item, ".ServiceChecks", "structs.ServiceCheck") for item in services]
+    pairs = tuple([(item.text("ID"), item.text("Namespace")) for item in items])
+    limits.SESSION_CHECKS_SIZE.check_text("".join([*checks, *(check_id for check_id, _ in pairs)]))
+    return checks, pairs
 
 
 def _lock_delay_ns(value: Any) -> int:
@@ -243,10 +259,10 @@ def _lock_delay_ns(value: Any) -> int:
         return LOCK_DELAY_NS
     if isinstance(value, str):
         delay = parse_duration_ns(value)
-    elif isinstance(value, (int, float)) and not isinstance(value, bool) and math.isfinite(value):
+    elif isinstance(value, (int, float)) and not isinstance(value, bool):
         delay = int(value)
     else:
-        raise ValueError("LockDelay must be a duration or a number of nanoseconds")
+        raise ValueError("LockDelay must be a duration or a number of nanoseconds")  # noqa: TRY004
     if delay < _SMALL_DELAY:
         delay *= 10**9
     return max(-INT64_MAX, min(delay, INT64_MAX))

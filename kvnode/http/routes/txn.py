@@ -26,7 +26,7 @@ from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
 from kvnode.http.query import Options
 from kvnode.http.registry import registration_bodies as bodies
-from kvnode.http.registry.members import TXN, TXN_KV, TXN_RECORD
+from kvnode.http.registry.members import TXN, TXN_KV, TXN_RECORD, FieldChecker
 from kvnode.http.registry.registry_json import Json, check_json, node_json, service_json
 from kvnode.http.router import Route
 from kvnode.http.session_ids import canonical
@@ -37,7 +37,7 @@ from kvnode.store.registry_records import AnyRecord, Check, Node, Service
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.steps import Steps
 from kvnode.store.store import Moment, Store
-from kvnode.store.txn import WRITING_VERBS, Txn, TxnOp, Verb
+from kvnode.store.txn import ADDING_VERBS, WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.view import View
 
 _VERBS: Final = {
@@ -89,8 +89,7 @@ class TxnRoute:
                     f"Transaction contains too many operations ({bound}). The setting is txn_ops_max.",
                 )
             for item in items:
-                TXN.look_at(item)
-                gathered.add(Members(item, "", "api.TxnOp"))
+                gathered.add(item)
         except ValueError as error:
             raise Refusal(400, f"Failed to parse body: {error}") from error
         return gathered.operation(request.options)
@@ -111,27 +110,30 @@ class _Gathered:
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
+        self._fields = FieldChecker()
         self._ops: list[TxnOp] = []
         self._doomed: dict[int, str] = {}
         """Operations that fail whatever the data is, and why. Their verb is ``UNKNOWN``."""
         self._refused: list[tuple[int, str]] = []
         self._writes = False
 
-    def add(self, members: Members) -> None:
-        """Take one operation; one that is none of the known kinds is skipped.
+    def add(self, item: Any) -> None:
+        """Add one operation. An operation of an unknown type is skipped, as in Consul.
 
         Raises:
-            ValueError, Refusal: It cannot be read, or is beyond a bound.
+            ValueError, Refusal: The operation is malformed or exceeds a limit.
         """
+        self._fields.check(item, TXN)
+        members = Members(item, "", "api.TxnOp")
         value = members.get("KV")
         if value is not None:
-            TXN_KV.look_at(value)
+            self._fields.check(value, TXN_KV)
             self._add_kv(Members(value, "TxnOp.KV", "api.KVTxnOp", "KVTxnOp.KV"))
             return
         for kind in _RECORDS:
             value = members.get(kind)
             if value is not None:
-                TXN_RECORD.look_at(value)
+                self._fields.check(value, TXN_RECORD)
                 name = f"{kind}TxnOp"
                 self._add_record(kind, Members(value, f"TxnOp.{kind}", f"api.{name}", name))
                 return
@@ -139,10 +141,12 @@ class _Gathered:
     def _add_record(self, kind: str, members: Members) -> None:
         shown = members.text("Verb", "", f"api.{kind}Op")
         verb = _VERBS.get(shown, Verb.UNKNOWN)
-        record, index = bodies.txn_record(kind, members)
+        record, index = bodies.txn_record(self._fields, kind, members)
         if verb != Verb.GET:
             try:
                 record = bodies.check_txn_record(record)
+                if verb in ADDING_VERBS:  # a record above the limits can still be deleted
+                    bodies.check_limits(record)
             except Refusal as refusal:
                 self._refuse(str(refusal))
         # What is looked up needs its id alone, and a record needs a name.

@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index
@@ -36,9 +37,10 @@ from kvnode.turns import Backlog
 
 _CHECKED: Final = (
     frozenset({KvLock, Txn, KvPut, Idempotent, KvDeleteTree, KvCopy, SessionDestroy, Deregister})
+    | {Register}
     | MAY_BE_NEW
 )
-"""Commands that may lock keys or change many, and those that a member may be too old for."""
+"""Commands that may lock keys, change many rows or grow the catalog, or that a member may be too old for."""
 _REPORTS: Final = frozenset({UpdateCheck, Register, Txn, Idempotent})
 """Commands that may restart the clock of a check."""
 STRAGGLER_RATIO: Final = 4
@@ -112,6 +114,7 @@ class Dispatcher:
         self._has_lease = has_lease
         self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
         """Told at which index a report on a check was appended."""
+        self._growth = GrowthGuard(node.store)
         self._writes = _Arrivals(node)
         self._reads = _Arrivals(node)
         self._answers = Backlog(node.settings.reads_turn_s, node.scheduler)
@@ -250,8 +253,8 @@ class Dispatcher:
                 self.on_report(command, first + offset)
 
     def _check(self, batch: list[WriteRequest]) -> tuple[list[WriteRequest], list[bytes]]:
-        """Answer the locks that the leader's clock refuses (RC-62), and what a member could not read; keep
-        the deletions of large trees for later.
+        """Reject locks during a lock-delay (RC-62), commands that a member could not read, and catalog writes
+        above the limits. Defer the deletions of large trees.
 
         Returns:
             The requests that remain, and the data to propose for each.
@@ -266,6 +269,10 @@ class Dispatcher:
                 if refusal is not None:
                     pending.finish(request, None, refusal)
                     continue
+            excess = self._growth.admit(command, self._node.raft.log.last_index + len(kept) + 1)
+            if excess is not None:
+                pending.finish(request, None, excess)
+                continue
             if self._deletions.keep(request):
                 continue
             inner = without_permit(command)

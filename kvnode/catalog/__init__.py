@@ -1,0 +1,9 @@
+"""Validation of catalog writes, shared by the HTTP API, configuration files and the leader.
+
+==============  ============================================================================
+``validation``  checks one node, service or check on its own: field sizes and reserved IDs
+``growth``      checks a write against the stored catalog and the writes that are in flight
+==============  ============================================================================
+
+Both run before an entry is proposed and never when it is applied. The limits are in ``kvnode.limits``.
+"""
