@@ -52,12 +52,16 @@ def lock(
 ) -> None:
     """Wait for a lock, run a command, release the lock.
 
-    The command and what it started are ended (SIGTERM, five seconds later SIGKILL) when the lock is lost.
-    Signals are passed on to them. The keys are those of consul lock: both exclude each other. Exit code: the
-    command's, 128 + N when signal N ended it, 1 when the lock was not got or was lost.
+    When the lock is lost, or kvnode is killed or suspended, the command and its descendants get SIGTERM, and SIGKILL
+    five seconds later (sooner with a --ttl or --lock-delay below 10 s). Background jobs are terminated before the lock
+    is released. Signals are forwarded. The keys are those of consul lock, so the two exclude each other.
+
+    The command gets KVNODE_LOCK_KEY, KVNODE_LOCK_SESSION and, without --limit, KVNODE_LOCK_FENCING_TOKEN, which is
+    higher than that of every earlier holder. Exit code: the command's, 128 + N if signal N terminated it, 1 if the
+    lock was not acquired or was lost.
 
     Examples: kvnode lock locks/backup ./backup.sh · kvnode lock -n 3 locks/build -- make -j4
-    """  # fmt: skip
+    """  # noqa: E501
     code = run_locked(
         cluster.client(),
         name,

@@ -1,21 +1,19 @@
-"""Another program that runs for this one, and gets the signals that this one gets."""
+"""The commands that ``lock``, ``exec --watch``, ``kv watch`` and ``render`` run for the user."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import signal
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+import subprocess
+from collections.abc import Sequence
 from typing import Final
 
+from kvnode.cli.child import KILL_GRACE_S, Child, Environment
+from kvnode.cli.child_guard import FORWARDED
+from kvnode.cli.streams import say
 from kvnode.errors import BadRequest
 
-KILL_GRACE_S: Final = 5.0
-"""Time between SIGTERM and SIGKILL for a program that has to end."""
-FORWARDED: Final = (
-    signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2,
-)  # fmt: skip
 _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 
 
@@ -38,75 +36,104 @@ def exit_code(returned: int) -> int:
     return returned if returned >= 0 else 128 - returned
 
 
-class Program:
-    """A program that can be started again. It and what it started are one process group."""
+async def run_handler(
+    command: Sequence[str], environment: Environment, data: bytes | None = None
+) -> int:
+    """Run a command to its end, and return its exit code. Its background jobs may continue afterwards.
 
-    def __init__(self, command: Sequence[str], *, pass_stdin: bool = False) -> None:
-        """Pass on signals from now on; the program does not run yet.
+    If kvnode exits or the task is cancelled first, the command and its descendants are terminated.
+
+    Args:
+        command: The command line.
+        environment: All its environment variables.
+        data: Its standard input. None: it inherits kvnode's.
+
+    Raises:
+        OSError: The command cannot be executed.
+    """
+    stdin = None if data is None else subprocess.PIPE
+    child = await Child.start(command, environment, stdin=stdin, keep_background=True)
+    try:
+        if data is not None:
+            await child.write_stdin(data)
+        return exit_code((await child.wait()).returncode)
+    finally:
+        await child.stop()
+
+
+class Program:
+    """A command that receives kvnode's signals and can be restarted.
+
+    A run ends only when the command's background jobs have been terminated too, so two runs never overlap.
+    """
+
+    def __init__(
+        self, command: Sequence[str], *, pass_stdin: bool = False, grace_s: float = KILL_GRACE_S
+    ) -> None:
+        """Install the signal handlers; the command does not run yet.
 
         Args:
-            command: Its command line.
-            pass_stdin: Let it read this process's input. Then it has no group of its own: whoever reads the
-                terminal must be in its foreground group.
+            command: The command line.
+            pass_stdin: Let the command read kvnode's standard input.
+            grace_s: Time between SIGTERM and SIGKILL.
         """
         self._command = command
-        self._pass_stdin = pass_stdin
-        self._child: asyncio.subprocess.Process | None = None
-        self._kept: list[signal.Signals] = []
-        """Signals that came while it did not run."""
+        self._stdin = None if pass_stdin else subprocess.DEVNULL
+        self._grace_s = grace_s
+        self._child: Child | None = None
+        self._pending: list[signal.Signals] = []
+        """Signals that arrived while the command was not running."""
         self.interrupted = asyncio.Event()
-        """Set by the first of these."""
+        """Set when a signal arrives while the command is not running."""
         self.is_ending = False
-        """Whether somebody has asked this process to end: then the program is not started again."""
+        """Whether a signal has told kvnode to exit, so that the command must not be restarted."""
+        self.has_expired = False
+        """Whether the last run was terminated because its deadline passed."""
         loop = asyncio.get_running_loop()
         for number in FORWARDED:
             loop.add_signal_handler(number, self._forward, number)
 
-    async def start(self, environment: Mapping[bytes, bytes] | Mapping[str, str]) -> None:
-        """Start it.
+    async def start(self, environment: Environment, deadline: float | None = None) -> None:
+        """Start the command. It is terminated at ``deadline`` (``time.monotonic()``) unless that is extended.
 
         Raises:
-            OSError: There is no such program.
+            OSError: The command cannot be executed.
         """
-        self._child = await asyncio.create_subprocess_exec(
-            *self._command,
-            env=environment,
-            stdin=None if self._pass_stdin else asyncio.subprocess.DEVNULL,
-            process_group=None if self._pass_stdin else 0,
+        self._child = await Child.start(
+            self._command, environment, stdin=self._stdin, grace_s=self._grace_s, deadline=deadline
         )
-        kept, self._kept = self._kept, []
-        for number in kept:
+        pending, self._pending = self._pending, []
+        for number in pending:
             self.send(number)
 
     def send(self, number: signal.Signals) -> None:
-        """Send a signal to it and to what it started."""
-        if self._child is None or self._child.returncode is not None:
-            return
-        with suppress(ProcessLookupError):
-            if self._pass_stdin:
-                self._child.send_signal(number)
-            else:
-                os.killpg(self._child.pid, number)
+        """Send a signal to the command's process group, if the command runs."""
+        if self._child is not None:
+            self._child.send_signal(number)
+
+    def extend_deadline(self, deadline: float) -> None:
+        """Move the deadline of the running command."""
+        if self._child is not None:
+            self._child.extend_deadline(deadline)
 
     async def ended(self) -> int:
-        """Wait for its end; return the exit code."""
-        assert self._child is not None, "it was started"
-        return exit_code(await self._child.wait())
+        """Wait until the run has ended, and return the command's exit code."""
+        assert self._child is not None, "the command was started"
+        outcome = await self._child.wait()
+        self.has_expired = outcome.expired
+        if outcome.left_behind and not self.is_ending:
+            say("kvnode: the command has exited, so its background jobs were terminated")
+        return exit_code(outcome.returncode)
 
     async def stop(self) -> int:
-        """End it: SIGTERM, and SIGKILL after the grace; return the exit code."""
-        self.send(signal.SIGTERM)
-        try:
-            async with asyncio.timeout(KILL_GRACE_S):
-                return await self.ended()
-        except TimeoutError:
-            self.send(signal.SIGKILL)
-            return await self.ended()
+        """Terminate the command and its descendants, and return the command's exit code."""
+        assert self._child is not None, "the command was started"
+        return exit_code((await self._child.stop()).returncode)
 
     def _forward(self, number: signal.Signals) -> None:
         self.is_ending = self.is_ending or number in _ENDING
-        if self._child is None or self._child.returncode is not None:
-            self._kept.append(number)
-            self.interrupted.set()
-        else:
+        if self._child is not None and self._child.is_running:
             self.send(number)
+        else:
+            self._pending.append(number)
+            self.interrupted.set()

@@ -17,7 +17,7 @@ from kvnode.cli.cluster import Cluster
 from kvnode.cli.following import Follower, Place, end_by_signal
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.output import emit, fail, say
-from kvnode.cli.program import command_line, exit_code
+from kvnode.cli.program import command_line, run_handler
 from kvnode.client import KVPair
 from kvnode.texts import decode_text
 
@@ -78,12 +78,11 @@ async def _render(
 async def _run(command: str, *, is_last: bool) -> None:
     if not command:
         return
-    child = await asyncio.create_subprocess_exec(*command_line([command]))
-    code = await child.wait()
+    code = await run_handler(command_line([command]), os.environ)
     if code:
         say(f"kvnode: {command} ended with {code}")
         if is_last:
-            raise typer.Exit(exit_code(code))
+            raise typer.Exit(code)
 
 
 class _Unread(Exception):

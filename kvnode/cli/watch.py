@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import codecs
 import json
 import os
@@ -24,7 +23,7 @@ from kvnode.cli.output import (
     fail,
     say,
 )
-from kvnode.cli.program import command_line
+from kvnode.cli.program import command_line, run_handler
 from kvnode.client import KvnodeClient, KVPair
 
 _WAIT_S = 60.0
@@ -78,14 +77,11 @@ async def _show(
         text = str(index)
         environment = {**os.environ, "KVNODE_INDEX": text, "CONSUL_INDEX": text}
         try:
-            child = await asyncio.create_subprocess_exec(
-                *words, stdin=asyncio.subprocess.PIPE, env=environment
-            )
+            code = await run_handler(words, environment, json.dumps(shown).encode() + b"\n")
         except OSError as error:
             fail(f"{words[0]}: {error.strerror}", code=127)
-        await child.communicate(json.dumps(shown).encode() + b"\n")
-        if child.returncode:
-            say(f"kvnode: {words[0]} ended with {child.returncode}")
+        if code:
+            say(f"kvnode: {words[0]} ended with {code}")
     elif output is Output.json:
         emit(json.dumps(shown, ensure_ascii=False).encode() + b"\n")
     elif pair is None:

@@ -58,7 +58,10 @@ class Lease:
             "NodeChecks": [],
         }
         self._ttl_s = ttl_s
-        self._sure_until = 0.0
+        self.valid_until = 0.0
+        """Until this time of the event loop's clock, the session cannot have expired."""
+        self.on_renewed: Callable[[float], None] | None = None
+        """Called with ``valid_until`` after each renewal."""
         self.session_id = ""
 
     async def begin(self) -> None:
@@ -68,7 +71,7 @@ class Lease:
         body = json.dumps(self._document).encode()
         reply = await self.client.requester.ask("PUT", "/v1/session/create", body=body)
         self.session_id = parse_session(reply.body)
-        self._sure_until = began + self._ttl_s
+        self.valid_until = began + self._ttl_s
         if loop.time() > began + self._ttl_s / 3:  # it had to be asked for again and again
             with suppress(KvnodeError):
                 await self._renew(loop.time() + self._ttl_s)
@@ -86,18 +89,20 @@ class Lease:
         )
         if reply.status == 404:
             return False
-        self._sure_until = asked + self._ttl_s
+        self.valid_until = asked + self._ttl_s
+        if self.on_renewed is not None:
+            self.on_renewed(self.valid_until)
         return True
 
     async def lost(self) -> str:
         """Renew until the session has ended, or may have; return why."""
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(min(self._ttl_s / 3, max(0.0, self._sure_until - loop.time())))
-            if loop.time() > self._sure_until - SHORTEST_WAIT_S:
+            await asyncio.sleep(min(self._ttl_s / 3, max(0.0, self.valid_until - loop.time())))
+            if loop.time() > self.valid_until - SHORTEST_WAIT_S:
                 return f"the session could not be renewed for {self._ttl_s:g} s"
             with suppress(KvnodeError):  # which does not say that the session has ended
-                if not await self._renew(self._sure_until):
+                if not await self._renew(self.valid_until):
                     return "the session has ended"
 
     async def ended(self) -> str:

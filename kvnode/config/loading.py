@@ -34,9 +34,10 @@ _NOT_SETTINGS = frozenset(
     "KVNODE_" + name
     for name in (
         "HTTP_ADDR", "HTTP_TOKEN", "HTTP_SSL", "HTTP_SSL_VERIFY", "CACERT", "CLIENT_CERT", "CLIENT_KEY",
+        "LOCK_HELD", "LOCK_KEY", "LOCK_SESSION", "LOCK_FENCING_TOKEN",
     )
 )  # fmt: skip
-"""Variables that the client commands read."""
+"""Variables that the client commands read or set."""
 
 _REMARK = re.compile(r"\s#")
 """Begins a comment in a shell, but not in the files of variables that Docker and systemd read."""

@@ -132,7 +132,7 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Node]]:
 def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Address of one running node."""
     node = Node(
-        "-dev", "--http-port=0", "--peer-port=0", "--node-name=solo",
+        "-dev", "--http-port=0", "--peer-port=0", "--node-name=solo", "--session-ttl-min-s=1",
         cwd=tmp_path_factory.mktemp("solo"),
     )  # fmt: skip
     try:

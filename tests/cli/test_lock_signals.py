@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.cli.child import Child
 from kvnode.cli.program import Program
 
 
@@ -17,14 +18,14 @@ async def test_a_signal_before_the_command_is_known_to_run_is_the_commands(
 ) -> None:
     """It may have set its traps by itself when the signal comes."""
     program = Program(("sh", "-c", "sleep 60"))
-    really_start = asyncio.create_subprocess_exec
+    really_start = Child.start
 
-    async def start(*words: str, **options: Any) -> asyncio.subprocess.Process:
-        child = await really_start(*words, **options)
+    async def start(*arguments: Any, **options: Any) -> Child:
+        child = await really_start(*arguments, **options)
         program._forward(signal.SIGTERM)
         return child
 
-    monkeypatch.setattr("asyncio.create_subprocess_exec", start)
+    monkeypatch.setattr(Child, "start", start)
     async with asyncio.timeout(20):
         await program.start(os.environ)
         assert await program.ended() == 128 + signal.SIGTERM

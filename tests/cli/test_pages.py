@@ -25,6 +25,8 @@ NOT_RUN: Final = {
     "consul ": "needs access rules; tests/acl",
     "/v1/acl/": "needs access rules; tests/acl",
     "kvnode agent ": "runs until it is ended, and looks for others; tests/cli/test_agent_process.py",
+    "kvnode lock locks/backup": "needs the user's script; tests/cli/test_running_commands.py",
+    "make -j4": "needs the user's Makefile; tests/cli/test_running_commands.py",
     "<node id>": "a part of a command",
     "transfer-leader": "needs three nodes; tests/cli/test_kv_beyond.py",
     "dig ": "needs the port for DNS; tests/dns",

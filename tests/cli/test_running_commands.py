@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
+import select
 import signal
+import socket
 import subprocess
 import sys
+import termios
 import time
 import urllib.error
 import urllib.request
@@ -117,6 +121,143 @@ def test_a_lost_lock_ends_the_command_and_what_it_started(
     assert process.wait(20) == 1
     assert "the lock is lost" in (tmp_path / "out").read_text()
     assert not done.exists()
+
+
+STUBBORN = "trap '' TERM; echo $$ > pid.tmp; mv pid.tmp pid; exec sleep 60"
+"""A worker that ignores SIGTERM and writes its process ID to the file ``pid``."""
+
+
+def worker_pid(directory: Path) -> int:
+    until((directory / "pid").exists, "the worker runs")
+    return int((directory / "pid").read_text())
+
+
+def is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("event", ["destroy", "SIGTERM", "SIGSTOP"])
+def test_next_holder_never_overlaps_a_worker_that_ignores_sigterm(
+    start: Start, cluster_of_one: str, tmp_path: Path, event: str
+) -> None:
+    (tmp_path / "worker.sh").write_text(STUBBORN)
+    name = f"run/stubborn-{event}"
+    timing = ("--lock-delay=1",) if event == "destroy" else ("--lock-delay=0", "--ttl=2")
+    first = start("lock", *timing, name, "sh worker.sh; echo done")
+    pid = worker_pid(tmp_path)
+    if event == "destroy":
+        ask(cluster_of_one, "PUT", f"/v1/session/destroy/{holder(cluster_of_one, name)}")
+    else:
+        first.send_signal(signal.Signals[event])
+    try:
+        assert start("lock", name, f"! kill -0 {pid}").wait(30) == 0
+    finally:
+        first.send_signal(signal.SIGCONT)
+    assert first.wait(20) == (128 + signal.SIGTERM if event == "SIGTERM" else 1)
+
+
+def test_command_gets_its_session_and_a_rising_fencing_token(
+    start: Start, cluster_of_one: str, tmp_path: Path
+) -> None:
+    script = "env > env.tmp; mv env.tmp env; exec sleep 60"
+    process = start("lock", "run/token", script)
+    until((tmp_path / "env").exists)
+    found = dict(
+        re.findall(r"^KVNODE_LOCK_(\w+)=(.*)", (tmp_path / "env").read_text(), re.MULTILINE)
+    )
+    [pair] = ask(cluster_of_one, "GET", "/v1/kv/run/token/.lock")
+    assert found == {
+        "HELD": "true",
+        "KEY": "run/token/.lock",
+        "SESSION": pair["Session"],
+        "FENCING_TOKEN": str(pair["ModifyIndex"]),
+    }
+    process.terminate()
+    higher = f"test $KVNODE_LOCK_FENCING_TOKEN -gt {pair['ModifyIndex']}"
+    assert start("lock", "run/token", higher).wait(30) == 0
+
+
+@pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM", "timeout"])
+def test_waiting_ends_although_no_node_responds(start: Start, tmp_path: Path, ending: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(20)
+        flags = [f"--http-addr=127.0.0.1:{silent.getsockname()[1]}", "--timeout=1h"]
+        flags += ["--acquire-timeout=0.2"] if ending == "timeout" else []
+        process = start("lock", *flags, "run/nowhere", "true")
+        with silent.accept()[0]:
+            if ending != "timeout":
+                process.send_signal(signal.Signals[ending])
+            assert process.wait(20) == 1
+    assert ("no node could create" in (tmp_path / "out").read_text()) == (ending == "timeout")
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="elsewhere only --pass-stdin gives the terminal"
+)
+def test_command_can_prompt_on_the_terminal_and_gets_one_ctrl_c(cluster_of_one: str) -> None:
+    script = (
+        "import signal\n"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGUSR1])\n"
+        "print('read', open('/dev/tty').readline(), flush=True)\n"
+        "while signal.sigwait([signal.SIGINT, signal.SIGUSR1]) == signal.SIGINT:\n"
+        "    print('interrupted', flush=True)\n"
+        "print('finished')"
+    )
+    master, terminal = os.openpty()
+    process = subprocess.Popen(
+        [sys.executable, "-m", "kvnode", "lock", f"--http-addr={cluster_of_one}", "run/tty",
+         sys.executable, "-c", script],
+        stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True,
+        preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),
+    )  # fmt: skip
+    shown = bytearray()
+
+    def shows(text: bytes) -> bool:
+        if select.select([master], [], [], 0)[0]:
+            shown.extend(os.read(master, 4096))
+        return text in shown
+
+    try:
+        os.write(master, b"password\n")
+        until(lambda: shows(b"read password"), "the command has read the terminal")
+        os.write(master, b"\x03")
+        until(lambda: shows(b"interrupted"), "Ctrl-C has arrived")
+        process.send_signal(signal.SIGUSR1)  # a forwarded SIGINT would arrive before it
+        until(lambda: shows(b"finished"), "SIGUSR1 has arrived")
+        assert (process.wait(20), shown.count(b"interrupted")) == (0, 1)
+    finally:
+        process.kill()
+        process.wait()
+        os.close(master)
+        os.close(terminal)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("lock", "--lock-delay=0", "run/orphaned"),
+        ("exec", "--watch", "run/orphan/", "sh", "-c"),
+        ("kv", "watch", "run/orphan/key"),
+        ("render", "template", "rendered", "--run"),
+    ],
+    ids=["lock", "exec", "watch", "render"],
+)
+def test_grandchildren_do_not_outlive_a_killed_kvnode(
+    start: Start, cluster_of_one: str, tmp_path: Path, words: tuple[str, ...]
+) -> None:
+    ask(cluster_of_one, "PUT", "/v1/kv/run/orphan/key", b"value")
+    (tmp_path / "template").write_text("text")
+    process = start(*words, "sleep 60 & echo $! > pid.tmp; mv pid.tmp pid; wait")
+    pid = worker_pid(tmp_path)
+    session = holder(cluster_of_one, "run/orphaned")
+    process.kill()
+    until(lambda: not is_running(pid), "the grandchild has exited")
+    if session:  # the node is shared with other tests
+        ask(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
 
 
 def test_a_signal_is_the_commands(start: Start, cluster_of_one: str, tmp_path: Path) -> None:

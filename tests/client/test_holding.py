@@ -174,7 +174,7 @@ async def test_a_silent_node_ends_no_session(both: KvnodeClient) -> None:
     lease = Lease(both, name="", ttl_s=2, delete=False, lock_delay_s=0)
     await lease.begin()
     both.requester._preferred = 1
-    assert await lease._renew(lease._sure_until)
+    assert await lease._renew(lease.valid_until)
 
 
 @pytest.mark.slow
@@ -208,7 +208,7 @@ async def test_a_session_counts_from_when_it_began(
     lease = Lease(kv, name="", ttl_s=1.5, delete=False, lock_delay_s=0)
     asked = asyncio.get_running_loop().time()
     await lease.begin()
-    assert lease._sure_until > asked + 1.5 + 0.5
+    assert lease.valid_until > asked + 1.5 + 0.5
 
 
 async def test_a_transaction_is_done_as_a_whole_or_not_at_all(kv: KvnodeClient) -> None:

@@ -1,0 +1,87 @@
+"""``Child``: which descendants of a command are terminated, and when."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvnode.cli.child import Child
+from kvnode.cli.child_guard import Outcome
+from kvnode.cli.program import run_handler
+
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="requires a subreaper and setsid")
+
+
+async def start_worker(
+    directory: Path, *, launcher: str = "", then: str, **options: Any
+) -> tuple[Child, int]:
+    """Run a shell that orphans a worker which ignores SIGTERM. Return the shell and the worker's ID."""
+    os.mkfifo(directory / "pid")
+    worker = "sh -c 'trap \"\" TERM; echo $$ > pid; exec sleep 60'"
+    script = f"cd {directory}; ({launcher} {worker} &); read pid < pid; echo $pid > seen; {then}"
+    child = await Child.start(
+        ["sh", "-c", script], os.environ, stdin=subprocess.DEVNULL, grace_s=0.05, **options
+    )
+    seen = directory / "seen"
+    async with asyncio.timeout(20):
+        while not (seen.exists() and seen.read_text()):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    return child, int(seen.read_text())
+
+
+def assert_gone(pid: int) -> None:
+    with pytest.raises(ProcessLookupError):
+        os.kill(pid, 0)
+
+
+@pytest.mark.parametrize("launcher", ["", pytest.param("setsid", marks=linux_only)])
+async def test_stop_terminates_orphaned_descendants(tmp_path: Path, launcher: str) -> None:
+    child, pid = await start_worker(tmp_path, launcher=launcher, then="sleep 60")
+    assert await child.stop() == Outcome(-signal.SIGTERM)
+    assert_gone(pid)
+
+
+async def test_background_jobs_are_terminated_when_the_command_exits(tmp_path: Path) -> None:
+    child, pid = await start_worker(tmp_path, then="exit 3")
+    assert await child.wait() == Outcome(3, left_behind=True)
+    assert_gone(pid)
+
+
+@pytest.mark.parametrize(
+    ("launcher", "keep"), [("", True), pytest.param("setsid", False, marks=linux_only)]
+)
+async def test_daemons_and_kept_jobs_survive_a_normal_exit(
+    tmp_path: Path, launcher: str, keep: bool
+) -> None:
+    child, pid = await start_worker(tmp_path, launcher=launcher, then="true", keep_background=keep)
+    assert await child.wait() == Outcome(0)
+    os.kill(pid, signal.SIGKILL)  # raises if it is gone
+
+
+async def test_command_is_terminated_at_its_deadline(tmp_path: Path) -> None:
+    child, pid = await start_worker(tmp_path, then="sleep 60", deadline=time.monotonic() + 3600)
+    child.extend_deadline(time.monotonic())
+    assert await child.wait() == Outcome(-signal.SIGTERM, expired=True)
+    assert_gone(pid)
+
+
+async def test_environment_arrives_byte_for_byte(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    assert await run_handler(["env"], {b"ONLY": b"\xff\n\xc3\xa9"}) == 0
+    assert capfdbinary.readouterr().out == b"ONLY=\xff\n\xc3\xa9\n"
+
+
+async def test_handler_need_not_read_its_input() -> None:
+    assert await run_handler(["sh", "-c", "exit 4"], os.environ, b"x" * 1_000_000) == 4
+
+
+async def test_missing_command_is_an_os_error() -> None:
+    with pytest.raises(FileNotFoundError):
+        await run_handler(["no-such-command"], os.environ)
