@@ -10,6 +10,7 @@ from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import IO, Annotated, Final, NamedTuple
 
@@ -32,7 +33,7 @@ from kvnode.cli.output import (
     say,
 )
 from kvnode.cli.streams import stop_output
-from kvnode.errors import BadArchive
+from kvnode.errors import BadArchive, BadRequest, KvnodeError
 
 app = typer.Typer(
     help="Save, inspect and restore everything, in Consul's own archive format.",
@@ -44,6 +45,7 @@ app = typer.Typer(
 _STATE_BYTES_MAX: Final = 1 << 40
 """Limit for unpacking a local file, which its owner trusts."""
 
+_CONFIRM_S: Final = 15.0
 _TRANSFER_S: Final = 600.0
 TransferTimeout = Annotated[
     float,
@@ -136,7 +138,9 @@ def save(
                 part.write(piece)
                 advance(len(piece))
 
-            cluster.ask(lambda kv: kv.save_snapshot(sink, stale=stale, timeout_s=timeout))
+            cluster.ask(
+                lambda kv: kv.save_snapshot(sink, stale=stale, unconfirmed=True, timeout_s=timeout)
+            )
         part.flush()
         part.seek(0)
         try:
@@ -151,14 +155,28 @@ def save(
         elif remote:
             saved = remote.put(part)
             say(f"Stored {saved}")
-            for old in remote.prune(saved, keep=keep, days=keep_days):
-                say(f"Deleted {old}")
         else:
             _keep(part, path(file))
+    _confirm(cluster)
+    if remote:
+        for old in remote.prune(saved, keep=keep, days=keep_days):
+            say(f"Deleted {old}")
     if output is Output.json and file != "-":
         emit_json(_document(found))
     else:
         say(f"Saved and verified snapshot to index {found.meta.index}")
+
+
+def _confirm(cluster: Cluster) -> None:
+    """Report the stored backup to the cluster. A failure is only a warning, because the backup exists."""
+    try:
+        replace(cluster, timeout_s=_CONFIRM_S).ask(lambda kv: kv.confirm_snapshot())
+    except KvnodeError as error:
+        if type(error) is BadRequest:
+            return  # Consul and older releases do not have the route
+        say(
+            f"Warning: the snapshot was saved, but its time was not recorded for monitoring: {error}"
+        )
 
 
 @app.command("inspect")

@@ -247,19 +247,36 @@ class KvnodeClient(Keys):
     # -- snapshots ------------------------------------------------------------------------------------
 
     async def save_snapshot(
-        self, sink: Callable[[bytes], None], *, stale: bool = False, timeout_s: float = 600.0
+        self,
+        sink: Callable[[bytes], None],
+        *,
+        stale: bool = False,
+        unconfirmed: bool = False,
+        timeout_s: float = 600.0,
     ) -> int:
-        """Receive everything as Consul's snapshot archive, piece by piece, and return its index.
+        """Download the cluster's state as a Consul snapshot archive, and return its index.
 
         Args:
-            sink: Called with each piece, in order. What it got before an error is worth nothing.
-            stale: The asked node's own state, also without a leader.
-            timeout_s: For all of it.
+            sink: Called with each chunk, in order. After an error, discard the chunks that it received.
+            stale: Save the state of the contacted node, even without a leader.
+            unconfirmed: Do not count the download as a successful backup. Call ``confirm_snapshot`` once
+                the archive is stored.
+            timeout_s: The time limit of the whole download.
         """
         connections = await self.requester.open()
         from kvnode.client import snapshots
 
-        return await snapshots.save(connections, sink, stale=stale, timeout_s=timeout_s)
+        return await snapshots.save(
+            connections, sink, stale=stale, unconfirmed=unconfirmed, timeout_s=timeout_s
+        )
+
+    async def confirm_snapshot(self) -> None:
+        """Report that an archive was stored, which sets ``kvnode_backup_last_success_timestamp_seconds``.
+
+        Raises:
+            BadRequest: The server is Consul, or kvnode before 0.3.0, which do not have this metric.
+        """
+        await self.requester.ask("PUT", "/v1/snapshot/confirm", safe=True)
 
     async def restore_snapshot(
         self,

@@ -19,10 +19,17 @@ PATH: Final = "/v1/snapshot"
 
 
 async def save(
-    connections: Connections, sink: Callable[[bytes], None], *, stale: bool, timeout_s: float
+    connections: Connections,
+    sink: Callable[[bytes], None],
+    *,
+    stale: bool,
+    unconfirmed: bool,
+    timeout_s: float,
 ) -> int:
     """Receive an archive; return the index of its state. See ``KvnodeClient.save_snapshot``."""
-    query = {"stale": ""} if stale else {}
+    query = {
+        name: "" for name, is_set in (("stale", stale), ("unconfirmed", unconfirmed)) if is_set
+    }
 
     async def receive(response: aiohttp.ClientResponse) -> int:
         async for piece in response.content.iter_chunked(PIECE_BYTES):

@@ -234,6 +234,7 @@ class SyncKvnodeClient:
     transfer_leadership = _waiting(KvnodeClient.transfer_leadership)
     remove_peer = _waiting(KvnodeClient.remove_peer)
     save_snapshot = _waiting(KvnodeClient.save_snapshot)
+    confirm_snapshot = _waiting(KvnodeClient.confirm_snapshot)
     restore_snapshot = _waiting(KvnodeClient.restore_snapshot)
 
     @_as(KvnodeClient.changes)

@@ -9,6 +9,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any, cast
 
+from prometheus_client import CollectorRegistry
+
 from kvnode.http import openapi
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.routes.table import build_routes
@@ -29,7 +31,7 @@ def document() -> dict[str, Any]:
     """Return what a node answers at ``/openapi.json``."""
     nothing = cast("Any", None)  # no handler is called
     context = HttpContext(replica=nothing, settings=HttpSettings(node_name=""))
-    return openapi.describe(build_routes(context, Shared(), nothing))
+    return openapi.describe(build_routes(context, Shared(), CollectorRegistry()))
 
 
 def lines() -> Iterator[str]:

@@ -38,7 +38,10 @@ index; then two texts."""
 LEVEL_KEY: Final = PARAMETERS + b"level"
 _LEVEL_VERSION: Final = 1
 _LEVEL: Final = NumbersRecord("I", _LEVEL_VERSION, "the cluster's feature level")
-LEVELS: Final = {"LEVEL_KEY": 1, "_LEVEL_VERSION": 1}
+BACKUP_KEY: Final = PARAMETERS + b"backup"
+_BACKUP_VERSION: Final = 1
+_BACKUP: Final = NumbersRecord("Q", _BACKUP_VERSION, "the time of the last backup")
+LEVELS: Final = {"LEVEL_KEY": 1, "_LEVEL_VERSION": 1, "BACKUP_KEY": 2, "_BACKUP_VERSION": 2}
 """See ``kvnode.levels``."""
 _EVENT_VERSION: Final = 1
 _INDEX: Final = Struct(">Q")
@@ -140,6 +143,24 @@ def raise_level(batch: Batch, index: int, command: RaiseLevel) -> Result:
     return Result(max(level, known), index)
 
 
+@since(2)
+class RecordBackup(NamedTuple):
+    """Record the time of a successful backup. Result: True.
+
+    The last entry wins even if its time is earlier, so the next backup corrects the time of a wrong clock.
+    """
+
+    time_ms: int
+    """Unix time in milliseconds, by the clock of the node that proposes."""
+
+
+@applies(RecordBackup, 26)
+def record_backup(batch: Batch, index: int, command: RecordBackup) -> Result:
+    """Store the time of the last backup."""
+    batch.put(BACKUP_KEY, _BACKUP.encode(BACKUP_KEY, command.time_ms), batch.get(BACKUP_KEY))
+    return Result(True, index)
+
+
 EVENTS_KEPT: Final = 256
 """The newest events; an older one is forgotten when another comes. Never to be changed:
 it decides what an entry does."""
@@ -186,6 +207,12 @@ def read_level(get: Callable[[bytes], bytes | None]) -> int:
     """Return the cluster's feature level; 0 before it was ever raised."""
     record = get(LEVEL_KEY)
     return 0 if record is None else _LEVEL.decode(LEVEL_KEY, record)[0]
+
+
+def read_backup_time(get: Callable[[bytes], bytes | None]) -> int:
+    """Return the Unix time of the last recorded backup in milliseconds, or 0 if there is none."""
+    record = get(BACKUP_KEY)
+    return 0 if record is None else _BACKUP.decode(BACKUP_KEY, record)[0]
 
 
 def read_events(engine: Engine) -> tuple[Event, ...]:

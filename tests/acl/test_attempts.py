@@ -49,6 +49,7 @@ ATTEMPTS = {
     "GET /pods": 'operator = "read"',
     "GET /upgrade": 'operator = "read"',
     "GET /v1/snapshot?stale": 'acl = "write"',
+    "PUT /v1/snapshot/confirm": 'acl = "write"',
     "GET /v1/acl/tokens": 'acl = "read"',
     "GET /v1/acl/policies": 'acl = "read"',
     "PUT /v1/acl/policy": 'acl = "write"',

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 from typer.testing import CliRunner, Result
@@ -170,6 +171,23 @@ def test_timeout_option_limits_a_stalled_transfer(
     done = run(command, "--timeout", timeout, "s3://backups/slow.snap")
     assert done.exit_code == 1
     assert f"did not finish within {timeout} s; raise --timeout" in done.stderr
+
+
+def test_only_a_stored_archive_counts_as_a_backup(
+    run: Run, cluster_of_one: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def last_backup() -> str:
+        with urlopen(f"http://{cluster_of_one.removeprefix('http://')}/metrics") as response:
+            lines = response.read().decode().splitlines()
+        return next(line for line in lines if line.startswith("kvnode_backup_last_success"))
+
+    before = last_backup()
+    with monkeypatch.context() as patch:
+        patch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+        assert run("save", "s3://backups/metric.snap").exit_code == 1
+    assert last_backup() == before
+    assert run("save", "s3://backups/metric.snap").exit_code == 0
+    assert last_backup() != before
 
 
 def test_pruning_works_without_bulk_delete(

@@ -16,6 +16,7 @@ from kvnode.archive import open_container
 from kvnode.errors import DiskNearlyFull, LeadershipLost, NoLeader
 from kvnode.http.routes import snapshot
 from kvnode.replica.facade import Consistency, ReadView
+from kvnode.store.control import RecordBackup
 from kvnode.store.kv import KvSet
 from kvnode.store.registry import Register
 from kvnode.store.registry_records import Service
@@ -40,13 +41,14 @@ async def until(condition: Any, seconds: float = 5.0) -> None:
 
 async def test_save_answers_as_consul_does(node: Node) -> None:
     await node.wire("PUT", "/v1/kv/a", b"1")
+    index = node.replica.store.applied_index
     answer = await node.wire("GET", PATH)
     assert answer.status == 200
     assert answer.headers["content-type"] == "application/x-gzip"
     assert answer.headers["transfer-encoding"] == "chunked"
     assert answer.headers["x-consul-knownleader"] == "true"
     assert answer.headers["x-consul-lastcontact"] == "0"
-    assert answer.index == check(answer.body) == node.replica.store.applied_index
+    assert answer.index == check(answer.body) == index
     assert node.replica.reads[-1] is Consistency.DEFAULT
 
 
@@ -342,6 +344,7 @@ async def test_save_holds_its_slot_until_the_client_disconnects(start: Start) ->
     assert "1 snapshots are being saved" in (await node.wire("GET", PATH)).text
     writer.transport.abort()
     await until(lambda: node.server.gate.requests == 0)
+    assert not any(isinstance(command, RecordBackup) for command in node.replica.commands)
     await node.wire("DELETE", "/v1/kv/?recurse")
     check((await node.wire("GET", PATH)).body)
 

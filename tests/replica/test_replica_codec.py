@@ -14,7 +14,7 @@ from kvnode.replica.codec import decode, decode_foreign, decode_result, encode, 
 from kvnode.store.acl import AclPut, AclWrite, Permitted
 from kvnode.store.all_commands import KINDS
 from kvnode.store.commands import Command, adds_data, check_command
-from kvnode.store.control import AutopilotSet, EventFire, RaiseLevel
+from kvnode.store.control import AutopilotSet, EventFire, RaiseLevel, RecordBackup
 from kvnode.store.extensions import KvAdd, KvCopy, KvExpire
 from kvnode.store.history import TrimHistory
 from kvnode.store.idempotency import Idempotent, ReapIdempotencyKeys
@@ -60,6 +60,7 @@ COMMANDS: list[Command] = [
     AutopilotSet(True, 200, 250, 3, -1, "zone", False, "ç", 7),
     EventFire(ID, "deploy", b"\xff", "web.*", "", "v1"),
     RaiseLevel(1),
+    RecordBackup(1_800_000_000_000),
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
     KvExpire(((b"k", 7), (b"l", 8))),
@@ -130,6 +131,7 @@ def test_numbers_on_disk_are_never_used_again() -> None:
         21: "EventFire",
         22: "RaiseLevel",
         25: "TrimHistory",
+        26: "RecordBackup",
         30: "KvPut",
         31: "KvAdd",
         32: "KvExpire",

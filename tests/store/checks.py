@@ -13,11 +13,13 @@ from kvnode.store.change_records import (
     decode_revision_key,
 )
 from kvnode.store.control import (
+    BACKUP_KEY,
     EVENTS_KEPT,
     LEVEL_KEY,
     Event,
     decode_autopilot,
     decode_event,
+    read_backup_time,
     read_level,
 )
 from kvnode.store.idempotency import decode_count, decode_kept
@@ -147,6 +149,8 @@ class _Audit:
         elif table == PARAMETERS:
             if raw == LEVEL_KEY:
                 read_level({raw: record}.get)
+            elif raw == BACKUP_KEY:
+                read_backup_time({raw: record}.get)
             else:
                 decode_autopilot(record)
         elif table == EVENTS:

@@ -18,6 +18,7 @@ from functools import partial
 from typing import IO, Final, TypeVar
 
 import structlog
+from prometheus_client import CollectorRegistry
 
 from kvnode.acl.seen import judge
 from kvnode.archive import (
@@ -36,8 +37,9 @@ from kvnode.errors import (
     NotNow,
     Overloaded,
 )
+from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import Stream, Upload, close_spool, leave_room, open_spool
-from kvnode.http.completion import catch_up
+from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Refusal, Response
 from kvnode.http.needs import ACL_WRITE
@@ -60,6 +62,11 @@ _ONCE: Final = Parameter(
     "once",
     "Only where there are no keys yet, else 409. The key `kvnode/restored` then holds this text.",
 )
+_UNCONFIRMED: Final = Parameter(
+    "unconfirmed",
+    "Do not count this download as a successful backup; `PUT /v1/snapshot/confirm` does that later.",
+    FLAG,
+)
 
 _REPLACED: Final = "the data was replaced while it was being saved"
 
@@ -67,24 +74,28 @@ T = TypeVar("T")
 
 
 class SnapshotRoutes:
-    """The two handlers; one of each at a time is plenty."""
+    """The handlers that save and restore snapshot archives."""
 
-    def __init__(self, context: HttpContext) -> None:
+    def __init__(self, context: HttpContext, registry: CollectorRegistry) -> None:
         self._replica = context.replica
         self._settings = context.settings
         self._saving = 0
         self._restoring = False
+        self._backup_time = BackupTime(context.replica)
+        registry.register(self._backup_time)
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the routes under ``/v1/snapshot``."""
         path = "/v1/snapshot"
         reads = (
             Parameter("stale", "This node's own state, also without a leader.", FLAG),
             CONSISTENT,
+            _UNCONFIRMED,
             DC,
         )
         return (
             Route("GET", path, self.save, reads, needs=ACL_WRITE),
+            Route("PUT", path + "/confirm", self.confirm, (DC,), needs=ACL_WRITE),
             Route("PUT", path, self.restore, (_ONCE, DC), upload=True, needs=ACL_WRITE),
         )
 
@@ -122,8 +133,16 @@ class SnapshotRoutes:
                     archive = write_container(meta, state)
                     while (chunk := await self._next_chunk(archive, engine)) is not None:
                         yield chunk
+            if options.first(_UNCONFIRMED.name) is None:
+                self._backup_time.record()
         finally:
             self._saving -= 1
+
+    async def confirm(self, request: Request) -> Response:
+        """Record that an archive was stored, for the metric of the last successful backup."""
+        request.options.judged()
+        await wait_for(self._backup_time.record)
+        return Response(200, VARY)
 
     def _judge_again(self, request: Request) -> None:
         """Judge by the rules of this moment: this node may have known older ones before.

@@ -46,7 +46,7 @@ def build_routes(
         *RegistrationRoutes(settings).routes(),
         *QueryRoutes(replica, access, settings).routes(),
         *EventRoutes(settings).routes(),
-        *SnapshotRoutes(context).routes(),
+        *SnapshotRoutes(context, registry).routes(),
         *AgentRoutes(context, registry).routes(),
         *OperatorRoutes(replica, settings).routes(),
         *PodsRoute(context).routes(),
