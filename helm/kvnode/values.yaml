@@ -172,6 +172,8 @@ backup:
     endpoint: ""
     # -- Its region.
     region: us-east-1
+    # -- PEM certificate of the private CA that signed the endpoint's certificate; empty: the public CAs.
+    caCert: ""
     # -- Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     existingSecret: ""
     # -- Service account of the pods, where its role may use the bucket (IRSA) and there is no such Secret.
@@ -682,6 +684,8 @@ metrics:
     volumeFreeBytes: 134217728
     # -- Alert when 99 of 100 requests take up to more than this, s.
     latencySeconds: 1
+    # -- Alert when the last successful backup is older than this many seconds.
+    backupMaxAgeSeconds: 93600
     # -- More rules.
     extraRules: []
   dashboard:

@@ -128,7 +128,9 @@ def test_the_dashboard_names_nodes_outside_kubernetes_too() -> None:
 @pytest.fixture
 def rules(tmp_path: Path) -> Path:
     """The chart's rules as Prometheus reads them."""
-    groups = the(render("helm-4", RULES), "PrometheusRule")["spec"]["groups"]
+    rule = {"enabled": True, "backupMaxAgeSeconds": 1800}
+    values = {"metrics": {"prometheusRule": rule}, "backup": {"enabled": True}}
+    groups = the(render("helm-4", values), "PrometheusRule")["spec"]["groups"]
     path = tmp_path / "rules.yaml"
     path.write_text(yaml.safe_dump({"groups": groups}))
     return path
@@ -139,6 +141,11 @@ def test_promtool_takes_the_alerts(rules: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+LEADS = {'kvnode_raft_is_leader{pod="kvnode-0"}': "1x90"}
+BACKUP_0 = 'kvnode_backup_last_success_timestamp_seconds{pod="kvnode-0"}'
+BACKUP_1 = 'kvnode_backup_last_success_timestamp_seconds{pod="kvnode-1"}'
+JOB = 'kube_cronjob_status_%s{cronjob="kvnode-backup"}'
+SCHEDULED = LEADS | {JOB % "last_schedule_time": "60x90", JOB % "active": "0x90"}
 STORIES: dict[str, tuple[dict[str, str], str, set[str]]] = {
     # What is measured (one value each minute, x: for how long), after how long, what fires then.
     "a healthy cluster": (
@@ -256,6 +263,23 @@ STORIES: dict[str, tuple[dict[str, str], str, set[str]]] = {
         "40m",
         set(),
     ),
+    "the last backup is too old": (LEADS | {BACKUP_0: "60x90"}, "40m", {"KvnodeBackupMissing"}),
+    "only one node knows the last backup": (
+        LEADS | {BACKUP_0: "60x90", BACKUP_1: "1500x90"},
+        "40m",
+        set(),
+    ),
+    "that node has restarted": (LEADS | {BACKUP_0: "60x25 1500x2 60x60"}, "40m", set()),
+    "there never was a backup": (LEADS | {BACKUP_0: "_x5 0x90"}, "45m", {"KvnodeBackupMissing"}),
+    "a new cluster awaits its first backup": (LEADS | {BACKUP_0: "_x40 0x50"}, "60m", set()),
+    "the backup Job succeeded": (SCHEDULED | {JOB % "last_successful_time": "90x90"}, "20m", set()),
+    "the backup Job still runs": (SCHEDULED | {JOB % "active": "1x90"}, "20m", set()),
+    "the first backup Job failed": (SCHEDULED, "20m", {"KvnodeBackupJobFailed"}),
+    "a later backup Job failed": (
+        SCHEDULED | {JOB % "last_successful_time": "30x90"},
+        "20m",
+        {"KvnodeBackupJobFailed"},
+    ),
     "a volume fills up": (
         {
             'kvnode_raft_is_leader{pod="kvnode-0"}': "1x90",
@@ -274,8 +298,9 @@ def test_alerts_fire_when_they_should(rules: Path, tmp_path: Path) -> None:
     names = [rule["alert"] for group in groups for rule in group["rules"]]
     cases = []
     for series, _, _ in STORIES.values():
-        named = {name.replace("{", '{namespace="default",'): f"{v.partition('x')[0]}+0x{v.partition('x')[2]}"
-                 for name, v in series.items()}  # fmt: skip
+        named = {
+            name.replace("{", '{namespace="default",'): values for name, values in series.items()
+        }
         cases.append({
             "interval": "1m",
             "input_series": [{"series": name, "values": values} for name, values in named.items()],

@@ -1,10 +1,13 @@
 # Save a snapshot, check it, then forget old ones. Whatever fails leaves the older ones alone.
+if [ -n "${S3_CA_CERT:-}" ]; then
+    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
+fi
 if [ -n "${S3_URL:-}" ]; then
-    exec kvnode snapshot save ${VERIFY:+--verify} --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
+    exec kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
 fi
 # Other releases may share the claim: only names with the time right after this one's are its own.
 file=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).snap
-kvnode snapshot save ${VERIFY:+--verify} "$file.part"
+kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$file.part"
 kvnode snapshot inspect "$file.part"
 mv "$file.part" "$file"
 rm -f "/backup/$NAME"-????????T??????Z.snap.part

@@ -1,5 +1,8 @@
 # Put a snapshot into a new cluster, once: Argo CD runs this at every sync. Where there are keys already it is refused, unless
 # they were restored by this. SNAPSHOT may be a folder: its newest one.
+if [ -n "${S3_CA_CERT:-}" ]; then
+    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
+fi
 tries=0
 attempts=0
 until [ "$attempts" -ge 5 ]; do
@@ -15,9 +18,9 @@ until [ "$attempts" -ge 5 ]; do
         if [ -d "$SNAPSHOT" ]; then
             SNAPSHOT=$(ls -1 "$SNAPSHOT"/*.snap | sort | tail -n 1)
         fi
-        kvnode snapshot inspect "$SNAPSHOT"
+        kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$SNAPSHOT"
         # With the data comes the key kvnode/restored: if the answer is lost, the next look tells what became of it.
-        kvnode snapshot restore --once "$SNAPSHOT" && exit 0
+        kvnode snapshot restore ${TIMEOUT:+--timeout "$TIMEOUT"} --once "$SNAPSHOT" && exit 0
         attempts=$((attempts + 1))
     fi
     tries=$((tries + 1))

@@ -120,6 +120,33 @@
   annotations:
     summary: {{`"the volume of {{ $labels.pod }} will be full in three days"`}}
     description: By the trend of the last six hours.
+{{- $backup := printf "kvnode_backup_last_success_timestamp_seconds{%s}" $pods }}
+{{- $age := $rule.backupMaxAgeSeconds | int64 }}
+- alert: KvnodeBackupMissing
+  {{- /* The range covers a time that only one node knew before it restarted. The last line gives a new cluster time for its first backup. */}}
+  expr: >-
+    time() - max by (namespace) (max_over_time({{ $backup }}[{{ $age }}s])) > {{ $age }}
+    and (max by (namespace) ({{ $backup }}) > 0 or max by (namespace) ({{ $backup }} offset {{ $age }}s))
+  for: 5m
+  labels:
+    severity: warning
+  annotations:
+    summary: kvnode in {{`{{ $labels.namespace }}`}} has no recent backup
+    description: >-
+      No snapshot was saved in the last {{ $age }} seconds. Read the log of the backup Job, or set `backup.enabled`.
+{{- if .Values.backup.enabled }}
+{{- $cronJob := printf "namespace=%q,cronjob=%q" .Release.Namespace (include "kvnode.named" (list . "backup" "CronJob")) }}
+- alert: KvnodeBackupJobFailed
+  expr: >-
+    (kube_cronjob_status_last_schedule_time{ {{- $cronJob -}} } and kube_cronjob_status_active{ {{- $cronJob -}} } == 0)
+    unless kube_cronjob_status_last_successful_time{ {{- $cronJob -}} } >= kube_cronjob_status_last_schedule_time{ {{- $cronJob -}} }
+  for: 15m
+  labels:
+    severity: warning
+  annotations:
+    summary: the last backup Job of kvnode in {{`{{ $labels.namespace }}`}} failed
+    description: The save, the deletion of old snapshots or the `backup.upload` container failed. Needs kube-state-metrics.
+{{- end }}
 - alert: KvnodeSlow
   expr: >-
     histogram_quantile(0.99, sum by (namespace, pod, le)

@@ -86,6 +86,10 @@ securityContext:
 - name: AWS_ENDPOINT_URL
   value: {{ . | quote }}
 {{- end }}
+{{- with $s3.caCert }}
+- name: S3_CA_CERT
+  value: {{ . | quote }}
+{{- end }}
 {{- if $s3.existingSecret }}
 {{- range $name := list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
 - name: {{ $name }}

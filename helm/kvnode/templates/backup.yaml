@@ -80,6 +80,8 @@ spec:
                 - name: S3_URL
                   value: {{ $s3.url | quote }}
                 {{- end }}
+                - name: TIMEOUT
+                  value: {{ .Values.backup.activeDeadlineSeconds | int64 | quote }}
                 - name: KEEP
                   value: {{ .Values.backup.keep | toString | quote }}
                 {{- with .Values.backup.keepDays }}

@@ -29,6 +29,8 @@ spec:
             {{- with include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
             {{- . | nindent 12 }}
             {{- end }}
+            - name: TIMEOUT
+              value: {{ .Values.restore.activeDeadlineSeconds | int64 | quote }}
             - name: SNAPSHOT
               value: {{ $url | default (printf "/backup/%s" .Values.restore.file) | quote }}
             {{- if $url }}

@@ -103,12 +103,14 @@ spec:
           - command:
             - sh
             - -euc
-            - "# Save a snapshot, check it, then forget old ones. Whatever fails leaves the older ones alone.\nif [ -n \"${S3_URL:-}\"
-              ]; then\n    exec kvnode snapshot save ${VERIFY:+--verify} --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\"
-              \"$S3_URL\"\nfi\n# Other releases may share the claim: only names with the time right after this one's are its
-              own.\nfile=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).snap\nkvnode snapshot save ${VERIFY:+--verify} \"$file.part\"\nkvnode
-              snapshot inspect \"$file.part\"\nmv \"$file.part\" \"$file\"\nrm -f \"/backup/$NAME\"-????????T??????Z.snap.part\n#
-              The new one stays even if a wrong clock has given others a later name.\nothers() { ls -1 \"/backup/$NAME\"-????????T??????Z.snap
+            - "# Save a snapshot, check it, then forget old ones. Whatever fails leaves the older ones alone.\nif [ -n \"${S3_CA_CERT:-}\"
+              ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\nif
+              [ -n \"${S3_URL:-}\" ]; then\n    exec kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify}
+              --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases may share the claim: only
+              names with the time right after this one's are its own.\nfile=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).snap\nkvnode
+              snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\nkvnode snapshot inspect
+              \"$file.part\"\nmv \"$file.part\" \"$file\"\nrm -f \"/backup/$NAME\"-????????T??????Z.snap.part\n# The new one
+              stays even if a wrong clock has given others a later name.\nothers() { ls -1 \"/backup/$NAME\"-????????T??????Z.snap
               | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\" | while read
               -r old; do rm -f \"$old\"; done\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    limit=/backup/$NAME-$(date
               -u -d \"@$(($(date +%s) - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ).snap\n    others | while read -r old; do [
@@ -122,6 +124,8 @@ spec:
                 secretKeyRef:
                   key: management
                   name: kvnode-acl
+            - name: TIMEOUT
+              value: '3600'
             - name: KEEP
               value: '14'
             - name: NAME
@@ -268,7 +272,7 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-backup-5806
+  name: kvnode-backup-04de
   namespace: default
 spec:
   backoffLimit: 3
@@ -355,16 +359,18 @@ spec:
         - sh
         - -euc
         - "# Put a snapshot into a new cluster, once: Argo CD runs this at every sync. Where there are keys already it is
-          refused, unless\n# they were restored by this. SNAPSHOT may be a folder: its newest one.\ntries=0\nattempts=0\nuntil
+          refused, unless\n# they were restored by this. SNAPSHOT may be a folder: its newest one.\nif [ -n \"${S3_CA_CERT:-}\"
+          ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\ntries=0\nattempts=0\nuntil
           [ \"$attempts\" -ge 5 ]; do\n    if keys=$(kvnode kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n
           \           if [ \"$(kvnode kv list --count kvnode/restored)\" = 0 ]; then\n                echo \"refused: the
           cluster holds keys already; restore by hand: kvnode snapshot restore\" >&2\n                exit 1\n            fi\n
           \           echo \"restored already, from $(kvnode kv get kvnode/restored)\"\n            exit 0\n        fi\n        if
           [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(ls -1 \"$SNAPSHOT\"/*.snap | sort | tail -n 1)\n        fi\n
-          \       kvnode snapshot inspect \"$SNAPSHOT\"\n        # With the data comes the key kvnode/restored: if the answer
-          is lost, the next look tells what became of it.\n        kvnode snapshot restore --once \"$SNAPSHOT\" && exit 0\n
-          \       attempts=$((attempts + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the
-          cluster does not answer\" >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
+          \       kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$SNAPSHOT\"\n        # With the data comes
+          the key kvnode/restored: if the answer is lost, the next look tells what became of it.\n        kvnode snapshot
+          restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\" && exit 0\n        attempts=$((attempts + 1))\n
+          \   fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster does not answer\" >&2; exit
+          1; }\n    sleep 2\ndone\nexit 1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500
@@ -373,6 +379,8 @@ spec:
             secretKeyRef:
               key: management
               name: kvnode-acl
+        - name: TIMEOUT
+          value: '1800'
         - name: SNAPSHOT
           value: /backup/.
         image: kvnode:0.1.0

@@ -340,6 +340,17 @@ spec:
       for: 1h
       labels:
         severity: warning
+    - alert: KvnodeBackupMissing
+      annotations:
+        description: No snapshot was saved in the last 93600 seconds. Read the log of the backup Job, or set `backup.enabled`.
+        summary: kvnode in {{ $labels.namespace }} has no recent backup
+      expr: time() - max by (namespace) (max_over_time(kvnode_backup_last_success_timestamp_seconds{namespace="default",pod=~"kvnode-[0-9]+"}[93600s]))
+        > 93600 and (max by (namespace) (kvnode_backup_last_success_timestamp_seconds{namespace="default",pod=~"kvnode-[0-9]+"})
+        > 0 or max by (namespace) (kvnode_backup_last_success_timestamp_seconds{namespace="default",pod=~"kvnode-[0-9]+"}
+        offset 93600s))
+      for: 5m
+      labels:
+        severity: warning
     - alert: KvnodeSlow
       annotations:
         description: One request in a hundred takes longer than {{ $value | humanizeDuration }}.
