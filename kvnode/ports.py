@@ -287,6 +287,8 @@ class Hello(NamedTuple):
     """Of kvnode; empty: 0.1.0."""
     stopping: bool = False
     """It is about to end; False also from a build that does not say so."""
+    acl_mode: str = ""
+    """The node's ACL settings (``kvnode.agent.acl_gaps``). Empty before 0.3.0; older nodes skip the field."""
 
 
 class TransportHandler(Protocol):

@@ -22,6 +22,7 @@ import structlog
 
 from kvnode import __version__
 from kvnode.addresses import Address
+from kvnode.agent.acl_gaps import AclGaps, acl_mode
 from kvnode.agent.background import background
 from kvnode.agent.bootstrap import decide_bootstrap
 from kvnode.agent.catalog_entry import CatalogEntry
@@ -163,6 +164,7 @@ class Agent:
                 level=LEVEL,
                 cluster_level=record.level,
                 version=__version__,
+                acl_mode=acl_mode(config),
             )
             files = file_bounds(raise_file_limit())
             transport = TcpTransport(
@@ -235,6 +237,7 @@ class Agent:
             turns = LoopMonitor()
             parts.callback(turns.close)
             times = ChangeTimes(replica)
+            gaps = AclGaps(config, lambda: security.secrets, lambda: replica.status().members)
 
             http = HttpServer(
                 HttpContext(
@@ -249,7 +252,7 @@ class Agent:
                         spool_reserve_bytes=reserve + reserve // 8,
                     ),
                     pod_addresses=self._discovery.lookup,
-                    notes=self._notes,
+                    notes=lambda: self._notes() | gaps.notes(),
                     reload=self._reload,
                     leave=self._leave,
                     follow_log=self._logs.follow,
@@ -262,6 +265,7 @@ class Agent:
                         TransportCollector(transport.metrics),
                         turns,
                         security,
+                        gaps,
                     ),
                 )
             )
@@ -275,6 +279,7 @@ class Agent:
             await self._start_dns(replica, http, parts)
             turns.start()  # not before: a start may take long, and nobody is answered yet
             await parts.enter_async_context(background(times.run(), "times of changes"))
+            await parts.enter_async_context(background(gaps.run(), "ACL gaps"))
             checks = CheckRunner(replica, config.node_name)
             parts.push_async_callback(checks.close)
             checks.start()

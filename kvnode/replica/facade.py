@@ -65,6 +65,8 @@ class MemberStatus(NamedTuple):
     """The highest feature level that it understands (``kvnode.levels``)."""
     stuck_s: float = 0.0
     """For how long it has been behind without getting nearer; 0: it keeps up. Known on the leader only."""
+    acl_mode: str = ""
+    """See ``Hello.acl_mode``. Empty if the member has not reported it."""
 
 
 class Status(NamedTuple):

@@ -101,4 +101,5 @@ def _member(
         stuck_s=lag.stuck_s(member.node_id),
         version=version_of(hello.version) if hello is not None else "",
         level=hello.level if hello is not None else 0,
+        acl_mode=hello.acl_mode if hello is not None else "",
     )

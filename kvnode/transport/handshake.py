@@ -28,7 +28,7 @@ RUNS_MAX: Final = 64
 _FIELDS_MIN: Final = 11
 """Fields of a ``Hello`` that version 0.1.0 has; those after them have defaults."""
 _FIELD_TYPES: Final = (
-    int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool,
+    int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool, str,
 )  # fmt: skip
 
 

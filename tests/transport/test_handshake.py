@@ -35,8 +35,14 @@ def test_an_introduction_comes_back_as_it_went(stopping):
 
 
 def test_an_older_build_says_nothing_of_stopping():
-    frame = hello_frame(OURS._replace(stopping=True), Lane.BULK)[:-1]
+    frame = hello_frame(OURS._replace(stopping=True), Lane.BULK)[:18]
     assert not parse_hello(over_the_wire(frame)).hello.stopping
+
+
+def test_version_0_2_0_reports_no_acl_mode():
+    frame = hello_frame(OURS._replace(acl_mode="deny"), Lane.BULK)
+    assert parse_hello(over_the_wire(frame)).hello.acl_mode == "deny"
+    assert parse_hello(over_the_wire(frame[:19])).hello == OURS
 
 
 def test_fields_of_newer_builds_are_skipped():
@@ -49,7 +55,7 @@ def test_version_0_1_0_says_nothing_of_levels():
     newer = OURS._replace(level=3, cluster_level=2, version="0.4.0")
     frame = hello_frame(newer, Lane.BULK)
     assert parse_hello(over_the_wire(frame)).hello == newer
-    assert parse_hello(over_the_wire(frame[:-4])).hello == OURS
+    assert parse_hello(over_the_wire(frame[:15])).hello == OURS
 
 
 @given(st.lists(st.none() | st.booleans() | st.integers() | st.text() | st.binary(), max_size=14))

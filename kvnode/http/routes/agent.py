@@ -36,6 +36,7 @@ from kvnode.http.registry.filters import parse_filter
 from kvnode.http.registry.registry_json import node_meta
 from kvnode.http.router import Route
 from kvnode.http.routes import host
+from kvnode.levels import RELEASES
 from kvnode.raft.types import Index
 from kvnode.replica.facade import MemberStatus, Status
 from kvnode.store.registry_records import MEMBER_CHECK, MEMBER_SERVICE
@@ -275,7 +276,8 @@ class AgentRoutes:
                 "build": f"{CONSUL_VERSION}:",
                 "segment": "",
                 "wan_join_port": str(port),
-                "acls": "1" if settings.acl_enabled else "0",
+                "acls": self._acl_tag(member),
+                **({"kvnode_acl": member.acl_mode} if member.acl_mode else {}),
                 "ft_fs": "1",
                 **({"read_replica": "true"} if member.read_replica else {}),
                 **({"kvnode_version": member.version} if member.version else {}),
@@ -288,6 +290,15 @@ class AgentRoutes:
             "DelegateMax": 5,
             "DelegateCur": 4,
         }
+
+    def _acl_tag(self, member: MemberStatus) -> str:
+        """Return Consul's ``acls`` tag: 0 for disabled, 1 for enabled.
+
+        A member that has not reported its settings is assumed to have this node's.
+        """
+        if member.acl_mode:
+            return "0" if member.acl_mode == "off" else "1"
+        return "1" if self._settings.acl_enabled and member.version != RELEASES[0] else "0"
 
     def _absent_member(self, status: Status) -> dict[str, Any]:
         """Describe this node while it is no member yet."""

@@ -1,0 +1,145 @@
+"""Reports the ways around this node's ACLs: an open peer port, and members with weaker ACL settings.
+
+Each node authorizes the requests of its own clients, and its peers trust it. The ACLs of a cluster are
+therefore only as strict as those of its weakest member, and of any host that can join.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+import structlog
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from kvnode.config import Config
+from kvnode.levels import RELEASES
+from kvnode.replica.facade import MemberStatus
+from kvnode.transport.secret import Secrets
+
+_LOG = structlog.get_logger("kvnode.agent")
+
+POLL_S: Final = 2.0
+_POLICIES: Final = {"off": 0, "allow": 1, "warn": 1, "deny": 2}
+"""The strictness of each default policy. ``warn`` allows the same requests as ``allow``."""
+_KEY_LIST: Final = "+key-list"
+_OPEN_PORT: Final = (
+    "ACLs are enabled, but any host that reaches the peer port can join the cluster and read and write all "
+    "data; set --peer-secret-file, or require TLS between nodes"
+)
+
+
+def acl_mode(config: Config) -> str:
+    """Summarize a node's ACL settings for its peers: ``off``, or the default policy and ``+key-list``."""
+    if not config.acl_enabled:
+        return "off"
+    return config.acl_default_policy + (_KEY_LIST if config.acl_enable_key_list_policy else "")
+
+
+def is_weaker(mode: str, own: str) -> bool:
+    """Whether a node with ``mode`` allows a request that a node with ``own`` denies."""
+    strictness, own_strictness = (_POLICIES[each.partition("+")[0]] for each in (mode, own))
+    return strictness < own_strictness or (_KEY_LIST in own and _KEY_LIST not in mode)
+
+
+class Gaps(NamedTuple):
+    """The current findings. All are empty on a node without ACLs."""
+
+    is_port_open: bool = False
+    weaker: tuple[tuple[str, str], ...] = ()
+    """The name and ACL mode of each member with weaker settings."""
+    unknown: tuple[tuple[str, str], ...] = ()
+    """The name and version of each member that does not report its settings."""
+
+
+class AclGaps(Collector):
+    """Shows the findings in the log, in the readiness report and as metrics."""
+
+    def __init__(
+        self,
+        config: Config,
+        secrets: Callable[[], Secrets],
+        members: Callable[[], Sequence[MemberStatus]],
+    ) -> None:
+        self._config = config
+        self._secrets = secrets
+        self._members = members
+        self._logged = Gaps()
+
+    def find(self) -> Gaps:
+        """Evaluate the current peer secret and members. Members that were never connected are skipped."""
+        config = self._config
+        if not config.acl_enabled:
+            return Gaps()
+        own, weaker, unknown = acl_mode(config), [], []
+        for member in self._members():
+            mode = "off" if member.version == RELEASES[0] else member.acl_mode  # 0.1.0 has no ACLs
+            if mode.partition("+")[0] in _POLICIES:
+                if is_weaker(mode, own):
+                    weaker.append((member.name, mode))
+            elif member.version:
+                unknown.append((member.name, member.version))
+        has_tls = bool(config.tls_cert_file) and config.tls_peers == "require"
+        return Gaps(not has_tls and self._secrets().none_accepted, tuple(weaker), tuple(unknown))
+
+    def notes(self) -> dict[str, str]:
+        """Return notes for the readiness report. It needs no token, so the notes name no member."""
+        gaps, notes = self.find(), {}
+        if gaps.is_port_open:
+            notes["peer_port"] = _OPEN_PORT
+        if gaps.weaker:
+            notes["acl_weaker"] = (
+                f"members with weaker ACL settings than this node: {len(gaps.weaker)}; the log event "
+                "member_acl_weaker names them"
+            )
+        if gaps.unknown:
+            notes["acl_unknown"] = (
+                f"members whose version does not report its ACL settings: {len(gaps.unknown)}; the log "
+                "event member_acl_unknown names them"
+            )
+        return notes
+
+    def log_changes(self) -> None:
+        """Log each finding that the previous call did not have."""
+        before, gaps = self._logged, self.find()
+        self._logged = gaps
+        if gaps.is_port_open and not before.is_port_open:
+            _LOG.warning("peer_port_unprotected", detail=_OPEN_PORT)
+        for name, mode in sorted({*gaps.weaker} - {*before.weaker}):
+            _LOG.warning(
+                "member_acl_weaker",
+                member=name,
+                member_acl=mode,
+                own_acl=acl_mode(self._config),
+                advice="its clients bypass this node's ACLs; give every member the same ACL settings",
+            )
+        for name, version in sorted({*gaps.unknown} - {*before.unknown}):
+            _LOG.warning(
+                "member_acl_unknown",
+                member=name,
+                version=version,
+                advice="this version does not report its ACL settings; check them, or upgrade the member",
+            )
+
+    async def run(self) -> None:
+        """Log new findings until cancelled."""
+        while self._config.acl_enabled:
+            self.log_changes()
+            await asyncio.sleep(POLL_S)
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the two gauges, or nothing on a node without ACLs."""
+        if self._config.acl_enabled:
+            gaps = self.find()
+            yield GaugeMetricFamily(
+                "kvnode_acl_peer_port_unprotected",
+                "1 if ACLs are enabled and the peer port requires neither a secret nor TLS.",
+                value=gaps.is_port_open,
+            )
+            yield GaugeMetricFamily(
+                "kvnode_acl_weaker_members",
+                "Members whose ACL settings are weaker than this node's.",
+                value=len(gaps.weaker),
+            )

@@ -1,0 +1,108 @@
+"""Warnings about an open peer port and about members with weaker ACL settings."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from kvnode.agent.acl_gaps import AclGaps, Gaps
+from kvnode.config import Config
+from kvnode.raft.types import Index, NodeId
+from kvnode.replica.facade import MemberStatus
+from kvnode.transport.secret import Secrets, parse_secrets
+from tests.chaos.processes import Node, running
+from tests.ports import free_ports
+
+SECRET = "0123456789abcdef"
+DENY: dict[str, Any] = {"acl_enabled": True, "acl_default_policy": "deny"}
+
+
+def member(name: str, version: str, mode: str = "") -> MemberStatus:
+    return MemberStatus(
+        NodeId(name), name, "", "", True, False, True, Index(0), version=version, acl_mode=mode
+    )
+
+
+def gaps_of(members: list[MemberStatus], secret: str = SECRET, **settings: Any) -> AclGaps:
+    secrets = parse_secrets(secret, "test") if secret else Secrets()
+    return AclGaps(Config(**settings), lambda: secrets, lambda: members)
+
+
+@pytest.mark.parametrize(
+    ("secret", "settings", "is_open"),
+    [
+        ("", DENY, True),
+        ("", {}, False),
+        (SECRET, DENY, False),
+        (f"{SECRET}\nallow-none", DENY, True),
+        ("", DENY | {"tls_cert_file": "c"}, False),
+        ("", DENY | {"tls_cert_file": "c", "tls_peers": "prefer"}, True),
+        ("", DENY | {"tls_cert_file": "c", "tls_peers": "off"}, True),
+    ],
+)
+def test_peer_port_is_open_unless_a_secret_or_tls_is_required(
+    secret: str, settings: dict[str, Any], is_open: bool
+) -> None:
+    assert gaps_of([], secret, **settings).find() == Gaps(is_open)
+
+
+def test_members_are_compared_with_this_node() -> None:
+    members = [
+        member("same", "0.3.0", "deny"),
+        member("stricter", "0.3.0", "deny+key-list"),
+        member("warns", "0.3.0", "warn"),
+        member("off", "0.3.0", "off"),
+        member("first", "0.1.0"),
+        member("second", "0.2.0"),
+        member("future", "0.9.0", "other"),
+        member("never-connected", ""),
+    ]
+    found = gaps_of(members, **DENY).find()
+    assert found.weaker == (("warns", "warn"), ("off", "off"), ("first", "off"))
+    assert found.unknown == (("second", "0.2.0"), ("future", "0.9.0"))
+    lists = gaps_of(members[:2], **DENY, acl_enable_key_list_policy=True)
+    assert lists.find().weaker == (("same", "deny"),)
+    assert gaps_of(members[:3], acl_enabled=True).find() == Gaps()
+
+
+def test_each_finding_is_logged_once() -> None:
+    members = [member("a", "0.2.0")]
+    gaps = gaps_of(members, "", **DENY)
+    with capture_logs() as logs:
+        gaps.log_changes()
+        members.append(member("b", "0.3.0", "off"))
+        gaps.log_changes()
+        gaps.log_changes()
+    events = [entry["event"] for entry in logs]
+    assert events == ["peer_port_unprotected", "member_acl_unknown", "member_acl_weaker"]
+
+
+@pytest.mark.slow
+async def test_server_reports_an_agent_without_acls_and_stays_ready(tmp_path: Path) -> None:
+    ports = free_ports(4)
+    legacy = 'acl_datacenter = "dc1"\nacl_default_policy = "deny"\nacl_master_token = "root"'
+    server = Node("server", tmp_path / "s", ports[0], ports[1], ["--bootstrap", f"-hcl={legacy}"])
+    joins = ["--server=false", f"--retry-join=127.0.0.1:{ports[1]}"]
+    agent = Node("agent", tmp_path / "a", ports[2], ports[3], joins)
+    async with running([server, agent]) as nodes:
+
+        async def is_reported() -> bool:
+            return bool(server.events("member_acl_weaker")) and await nodes.is_ready(server)
+
+        await nodes.until(is_reported, "the report", 60)
+        assert server.events("peer_port_unprotected")
+        assert server.events("member_acl_weaker")[0]["member"] == "agent"
+        async with nodes.session.put(f"{server.url}/v1/kv/a") as response:
+            assert response.status == 403
+        async with nodes.session.get(f"{server.url}/health/ready") as response:
+            report = await response.text()
+        assert "note peer_port: " in report
+        assert "note acl_weaker: " in report
+        async with nodes.session.get(f"{server.url}/v1/agent/members?token=root") as response:
+            tags = {each["Name"]: each["Tags"]["acls"] for each in await response.json()}
+        assert tags == {"server": "1", "agent": "0"}
+        async with nodes.session.get(f"{server.url}/metrics?token=root") as response:
+            assert "kvnode_acl_weaker_members 1" in await response.text()
