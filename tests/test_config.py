@@ -27,7 +27,10 @@ def sample(name: str) -> tuple[Any, str]:
         case "bool":
             return not setting.default, str(not setting.default).lower()
         case "list":
-            value = {"pair": ("a:1",), "ttl": ("a:1s",)}.get(setting.form, ("a", "b"))
+            value = {
+                "pair": ("a:1",), "ttl": ("a:1s",), "header": ("a:1",), "cidr": ("10.0.0.0/8", "::1/128"),
+                "origin": ("https://a", "http://b:1"), "endpoint": ("/a", "/b"),
+            }.get(setting.form, ("a", "b"))  # fmt: skip
             return value, ",".join(value)
         case "str":
             value = setting.choices[0] if setting.choices else "x"
@@ -123,7 +126,7 @@ def test_consuls_suite_members_are_understood(tmp_path: Path) -> None:
         "ports": {"http": 1234, "https": -1, "dns": 5, "grpc": -1, "serf_lan": 6, "server": 7},
         "performance": {"raft_multiplier": 1}, "log_level": "WARN", "session_ttl_min": "0.5s",
         "disable_update_check": True, "skip_leave_on_interrupt": True, "enable_debug": True,
-        "primary_datacenter": "dc7", "acl": {"enabled": True, "tokens": {"initial": "x"}},
+        "primary_datacenter": "dc7", "acl": {"enabled": True, "tokens": {"initial_management": "x"}},
         "enable_script_checks": True, "connect": {"enabled": True}, "an_unknown_one": [1],
         "limits": {"kv_max_value_size": 1000, "txn_max_req_len": 2000},
     }  # fmt: skip
@@ -138,7 +141,7 @@ def test_consuls_suite_members_are_understood(tmp_path: Path) -> None:
     ignored = {notice.detail.split()[0] for notice in loaded.notices}
     assert "an_unknown_one" in ignored
     assert found.acl_enabled, "somebody who asked for access rules gets them"
-    assert "acl.tokens.initial" in ignored
+    assert found.acl_initial_management == "x"
     assert found.dns_port == 5
     assert found.node_meta == ("a:b",)
     assert found.node_id == "adf4238a-882b-9ddc-4a9d-5b6758e4159e"
@@ -332,7 +335,7 @@ def test_consuls_https_port_is_ours_when_http_is_off(
 ) -> None:
     file = tmp_path / "consul.json"
     file.write_text(json.dumps({"ports": ports}))
-    loaded = load((*DIR, f"--config-file={file}"), {})
+    loaded = load((*DIR, f"--config-file={file}", "--tls-cert-file=c", *NEEDS["tls_cert_file"]), {})
     assert (loaded.config.http_port, bool(loaded.notices)) == (port, noted)
 
 

@@ -35,6 +35,7 @@ _WARN_SHARE = 1 / 6
 """Warn when less than this share of a certificate's life is left; it is usually renewed at a third."""
 _WARN_EVERY_S = 3600.0
 _SECRET_BYTES_MAX = 64 * 1024
+_TLS_VERSIONS = {"tls12": ssl.TLSVersion.TLSv1_2, "tls13": ssl.TLSVersion.TLSv1_3}
 
 
 class Security(Collector):
@@ -202,6 +203,7 @@ def tls_files(config: Config) -> TlsFiles:
         ca=config.tls_ca_file if peers or config.tls_verify_clients else "",
         peers=peers,
         verify_clients=config.tls_verify_clients and config.tls_http,
+        min_version=_TLS_VERSIONS[config.tls_min_version],
     )
 
 

@@ -25,8 +25,8 @@ copied under a second name. What depends on the size of the volume is cut in one
 Invariants:
 
 - A value that cannot be used stops the start with a ``SettingError`` that names where it was given.
-- An unknown member of a *file* never stops the start, since Consul has many that mean nothing here. It
-  becomes a ``Notice``, which the agent logs once logging works.
+- An unknown key in a *file* becomes a ``Notice``, which the agent logs, because Consul has many keys that
+  do not apply here. A key that protects something takes effect or stops the start (``protections.py``).
 - A ``Config`` is frozen: nothing changes while the node runs, except what SIGHUP reads again.
 
 This package does not touch the network and creates no directories; ``kvnode.agent`` does.

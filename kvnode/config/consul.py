@@ -1,13 +1,12 @@
-"""Consul's flags and members that have no effect here.
+"""Consul's flags and configuration keys that have no effect in kvnode.
 
-Those that have one are declared with the setting itself (``consul_flags``, ``consul_json``). The others are
-listed here and skipped: silently where that makes no difference, with a notice where the user asked for
-something that will not happen, and with a warning where it leaves open what was meant to be protected.
+Those with an effect are declared with their setting (``consul_flags``, ``consul_json``), and those that
+protect something are checked by ``kvnode.config.protections``. The rest are skipped: silently if that makes
+no difference, and otherwise with a notice.
 """
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final
 
 SILENT_SWITCHES = frozenset({"disable-host-node-id", "rejoin", "enable-local-script-checks"})
@@ -26,7 +25,6 @@ IGNORED_SWITCHES = frozenset(
 IGNORED_VALUES = frozenset(
     {
         "advertise-wan",
-        "allow-write-http-from",
         "check_output_max_size",
         "default-query-time",
         "grpc-port",
@@ -66,7 +64,6 @@ _SILENT_MEMBERS: Final[dict[str, Any]] = {
     "leave_on_terminate": False,
     "rejoin_after_leave": _ANY,
     "enable_debug": False,
-    "primary_datacenter": _ANY,
     "dns_config.use_cache": _ANY,  # a copy of everything is here
     "dns_config.cache_max_age": _ANY,
     "ports.grpc": -1,
@@ -75,7 +72,6 @@ _SILENT_MEMBERS: Final[dict[str, Any]] = {
     "performance.raft_multiplier": _ANY,
     "performance.leave_drain_time": _ANY,
     # Rules are in every node's own store, and agents need no token for their own work.
-    "acl.down_policy": _ANY,
     "acl.enable_token_persistence": _ANY,
     "acl.enable_token_replication": _ANY,
     "acl.policy_ttl": _ANY,
@@ -88,40 +84,35 @@ _SILENT_MEMBERS: Final[dict[str, Any]] = {
     "acl.tokens.replication": _ANY,
     "encrypt_verify_incoming": True,
     "encrypt_verify_outgoing": True,
-    "verify_server_hostname": _ANY,
-    "tls.internal_rpc.verify_server_hostname": _ANY,
+    "acl_agent_master_token": _ANY,
+    "acl_agent_token": _ANY,
+    "acl_enforce_version_8": _ANY,
+    "acl_replication_token": _ANY,
+    "acl_ttl": _ANY,
+    "enable_acl_replication": _ANY,
+    "disable_remote_exec": True,
+    "http_config.use_cache": _ANY,
+    "tls_prefer_server_cipher_suites": _ANY,
 }
 """Members that are skipped silently where they have this value, which is how kvnode behaves anyway."""
 
-PEER_TLS_MEMBERS: Final = frozenset(
-    {
-        "verify_outgoing",
-        "verify_incoming_rpc",
-        "tls.defaults.verify_outgoing",
-        "tls.internal_rpc.verify_incoming",
-        "tls.internal_rpc.verify_outgoing",
-    }
+_HARMLESS: Final = (
+    "audit.sink.",  # audit.enabled decides
+    "auto_config.",  # auto_config.enabled decides; the rest lets servers hand out credentials
+    "auto_encrypt.",  # auto_encrypt.tls decides
+    "http_config.max_header_bytes",  # headers have a fixed limit
+    "tls.grpc.",  # there is no gRPC port
 )
-"""Members that ask for verified TLS between nodes, which is what ``--tls-cert-file`` means here."""
-
-_OLD_TLS: Final = re.compile(r"(tls1|TLSv1_)[0-2]")
-_PROTECTING: Final = re.compile(
-    r"acl(_.*|\..*)?|(http_config\.)?(allow_write_http_from|block_endpoints)|serf_[lw]an_allowed_cidrs"
-    r"|ca_path|(tls\.\w+\.|tls_)(ca_path|min_version|tls_min_version|cipher_suites|tls_cipher_suites)"
-    r"|tls\.(https|grpc)\..*"
-)
-"""Members and flags (with underscores) that restrict access in Consul and not here."""
+"""Prefixes of keys that look like protections, although ignoring them exposes nothing."""
 
 
 def is_silent(member: str, value: Any) -> bool:
-    """Whether a member of a configuration file is skipped without a notice."""
-    if member.endswith("min_version") and _OLD_TLS.fullmatch(str(value)):
-        return True  # nothing older than 1.2 is spoken
-    # Turning off what does not exist makes no difference.
+    """Whether a key of a configuration file is skipped without a notice."""
+    # Turning off a feature that does not exist makes no difference.
     meant = _SILENT_MEMBERS.get(member, False)
     return meant is _ANY or value in ("", [], {}) or (type(meant) is type(value) and meant == value)
 
 
-def is_protecting(name: str, value: Any = True) -> bool:
-    """Whether this setting restricts access in Consul, so that skipping it needs a warning."""
-    return value not in (False, "", None) and _PROTECTING.fullmatch(name) is not None
+def is_harmless(member: str) -> bool:
+    """Whether a key can be skipped with a notice although its name suggests a protection."""
+    return member in _SILENT_MEMBERS or member.startswith(_HARMLESS)

@@ -6,7 +6,10 @@ import dataclasses
 from typing import Any, Literal, NamedTuple
 
 Kind = Literal["str", "int", "float", "bool", "list"]
-Form = Literal["text", "path", "host", "hosts", "address", "pair", "ttl", "uuid", "url", "whole"]
+Form = Literal[
+    "text", "path", "host", "hosts", "address", "pair", "ttl", "uuid", "url", "whole", "cidr", "origin",
+    "endpoint", "header",
+]  # fmt: skip
 Value = str | int | float | bool | tuple[str, ...]
 
 KINDS: dict[object, Kind] = {
@@ -40,7 +43,7 @@ class Setting(NamedTuple):
     form: Form
     """What a text, or each text of a list, is. ``host``: without a port; ``hosts``: several; ``address``:
     with or without a port; ``pair``: ``key:value``; ``ttl``: ``name:duration``; ``whole``: never split or
-    trimmed."""
+    trimmed; ``endpoint``: the start of a URL path; ``header``: ``Name:value``."""
 
     @property
     def flag(self) -> str:

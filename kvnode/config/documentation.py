@@ -28,9 +28,9 @@ or HCL file named by `--config-file`. Flags win over variables, variables over f
 - Sizes take a unit (`64MiB`), durations too (`250ms`, `1m30s`); a bare number is in the setting's unit.
 - Spaces, line ends, a byte-order mark and a pair of quotes around a value are taken off; files may be UTF-8
   or UTF-16.
-- Consul's flags and members that mean something here are in the last column. Those that mean nothing here
-  never stop the start: they are logged as `flag_ignored` or `member_ignored`, and as `protection_missing`
-  where they were to close something, such as `ca_path`. Lists of several files are joined, as Consul does.
+- Consul's flags and members that mean something here are in the last column. The others are logged as
+  `flag_ignored` or `member_ignored`. A key that protects something takes effect or stops the start: see
+  [security.md](security.md#consuls-security-settings). Lists of several files are joined, as Consul does.
 - The variables of Consul's image are read too: `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and
   `CONSUL_CLIENT_INTERFACE`. For an address may stand `{{ GetPrivateIP }}`, `{{ GetPublicIP }}` or
   `{{ GetInterfaceIP "eth0" }}`.

@@ -124,9 +124,23 @@ def _parse(text: str, form: str) -> Any:
     )
 
 
+def _keeping_blocks(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Build an object in which repeated blocks form a list, as in HCL, so that none is lost silently."""
+    found: dict[str, Any] = {}
+    for name, value in pairs:
+        before = found.get(name)
+        if isinstance(value, dict) and isinstance(before, dict):
+            found[name] = [before, value]
+        elif isinstance(value, dict | list) and isinstance(before, list):
+            before += value if isinstance(value, list) else [value]
+        else:
+            found[name] = value
+    return found
+
+
 def _parse_json(text: str) -> Any:
     try:
-        return json.loads(text)
+        return json.loads(text, object_pairs_hook=_keeping_blocks)
     except json.JSONDecodeError as error:
         if text.startswith(("//", "/*", "#"), error.pos):
             reason = f"JSON has no comments, and Consul takes none either: line {error.lineno}"

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
 from kvnode.config.notices import Notice
+from kvnode.config.protections import Given, has_requirement
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -19,8 +20,12 @@ _BY_FLAG: dict[str, Setting] = {
 }
 
 
-def read_flags(argv: Sequence[str], notices: list[Notice]) -> dict[str, Value]:
-    """Return the settings that were given as flags; ``notices`` gets what was skipped.
+def read_flags(
+    argv: Sequence[str], notices: list[Notice], keys: dict[str, Given]
+) -> dict[str, Value]:
+    """Return the settings that were given as flags.
+
+    Consul's flags without an effect are added to ``notices``, or to ``keys`` if they are protections.
 
     Raises:
         SettingError: A flag is unknown, or its value cannot be used.
@@ -39,7 +44,7 @@ def read_flags(argv: Sequence[str], notices: list[Notice]) -> dict[str, Value]:
                 # Consul's switch for what is a choice here.
                 found["log_format"] = "text" if value in ("false", "0") else "json"
             else:
-                _skip_consul_flag(name, value if equals else None, rest, notices)
+                _skip_consul_flag(name, value if equals else None, rest, notices, keys)
             continue
         if not equals:
             value = "true" if setting.kind == "bool" else _next(argument, rest)
@@ -74,15 +79,15 @@ def _negate(setting: Setting, argument: str, has_value: bool, found: dict[str, V
 
 
 def _skip_consul_flag(
-    name: str, value: str | None, rest: Iterator[str], notices: list[Notice]
+    name: str, value: str | None, rest: Iterator[str], notices: list[Notice], keys: dict[str, Given]
 ) -> None:
     if name in consul.SILENT_SWITCHES:
         return
     if name in consul.IGNORED_SWITCHES | consul.IGNORED_VALUES:
         if name in consul.IGNORED_VALUES and value is None:
-            _next(f"-{name}", rest)
-        if consul.is_protecting(name.replace("-", "_")):
-            notices.append(Notice("protection_missing", f"-{name} protects nothing here"))
+            value = _next(f"-{name}", rest)
+        if has_requirement(key := name.replace("-", "_")):
+            keys[key] = Given(value, f"-{name}")
         else:
             notices.append(Notice("flag_ignored", f"-{name} is Consul's and has no effect here"))
         return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
 
@@ -16,6 +17,10 @@ _TEXT_CHARACTERS_MAX = 512
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _URL = re.compile(r"https?://[^\s/]+(/\S*)?", re.IGNORECASE)
 _KEY = re.compile(r"[a-zA-Z0-9_-]+")
+_ORIGIN = re.compile(r"([a-z][a-z0-9+.-]*)://([a-z0-9._-]+|\[[0-9a-f:.]+\])(:\d+)?/?")
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}
+_HEADER = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+): *([ -~]*)")
+_RESERVED_HEADERS = frozenset({"connection", "content-length", "content-type", "transfer-encoding"})
 _KEY_CHARACTERS_MAX = 128
 _VALUE_CHARACTERS_MAX = 512
 
@@ -38,6 +43,8 @@ def formed(setting: Setting, raw: str, where: str) -> str:
             raise SettingError(f"{where}: {raw!r} has a line end or a control character inside")
         # A shell leaves the ~ of --data-dir=~/data alone.
         return text if os.path.lexists(text) else os.path.expanduser(text)
+    if setting.form == "header":
+        return _header(text, where)
     if setting.form == "pair":
         _check_pair(text, where)
     elif setting.form == "ttl":
@@ -55,6 +62,12 @@ def formed(setting: Setting, raw: str, where: str) -> str:
         return _url(text, where)
     if setting.form == "uuid":
         return _uuid(text, where)
+    if setting.form == "cidr":
+        return _cidr(text, where)
+    if setting.form == "origin":
+        return _origin(text, where)
+    if setting.form == "endpoint" and not text.startswith("/"):
+        raise SettingError(f"{where}: {text!r} must start with a slash, like /v1/acl")
     if setting.form == "hosts":
         for part in re.split(r"[,\s]+", text):
             _check_address(part, setting.form, where)
@@ -91,6 +104,35 @@ def _uuid(text: str, where: str) -> str:
     if text and not _UUID.fullmatch(text):
         raise SettingError(f"{where}: {text!r} is no UUID")
     return text.lower()
+
+
+def _cidr(text: str, where: str) -> str:
+    try:
+        return str(ipaddress.ip_network(text, strict=False))
+    except ValueError:
+        raise SettingError(f"{where}: {text!r} is not a network such as 10.0.0.0/8") from None
+
+
+def _origin(text: str, where: str) -> str:
+    """Return an origin as browsers send it: in lower case, without a default port or a path."""
+    if text == "*":
+        return text
+    match = _ORIGIN.fullmatch(text.lower())
+    if match is None:
+        raise SettingError(f"{where}: {text!r} is not an origin such as https://admin.example.com")
+    scheme, host, port = match.groups("")
+    return f"{scheme}://{host}{'' if port == _DEFAULT_PORTS.get(scheme) else port}"
+
+
+def _header(text: str, where: str) -> str:
+    match = _HEADER.fullmatch(text)
+    if match is None:
+        raise SettingError(
+            f"{where}: {text!r} is not a header in ASCII such as X-Frame-Options:DENY"
+        )
+    if match[1].lower() in _RESERVED_HEADERS:
+        raise SettingError(f"{where}: {match[1]} is set by the server and cannot be configured")
+    return f"{match[1]}:{match[2]}"
 
 
 def _check_pair(text: str, where: str) -> None:

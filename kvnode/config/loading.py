@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,8 +11,9 @@ from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
 from kvnode.config.files import parse_document, read_documents
 from kvnode.config.flags import read_flags
-from kvnode.config.members import PEER_TLS_WANTED, merge_files, read_members
+from kvnode.config.members import merge_files, read_members, settle_listeners
 from kvnode.config.notices import Notice
+from kvnode.config.protections import Given, check_protections, looks_protective
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -65,18 +66,21 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Loaded:
         SettingError: Something given cannot be used. The text says what, and where it was given.
     """
     notices: list[Notice] = []
-    flags = read_flags(argv, notices)
+    keys: dict[str, Given] = {}
+    flags = read_flags(argv, notices, keys)
     variables = _read_variables(environ, notices)
     definitions: list[Definition] = []
     where = Config(**(variables | flags))  # type: ignore[arg-type]
-    files = _read_files(where, environ, notices, definitions)
+    files = _read_files(where, environ, notices, definitions, keys)
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
     _settle_domain(given)
     config = _completed(given)
     _check(config)
-    noted = tuple(_settled(notices, config))
-    return Loaded(config, noted, frozenset(given), tuple(definitions))
+    _check_acl(config, given)
+    _check_https_port(config, keys)
+    check_protections(keys, config)
+    return Loaded(config, tuple(notices), frozenset(given), tuple(definitions))
 
 
 # -- variables --------------------------------------------------------------------------------------
@@ -90,13 +94,13 @@ def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[s
     for name in sorted(environ):
         if not name.startswith("KVNODE_") or name in _NOT_SETTINGS:
             if name not in known and name.upper() in known:
-                notices.append(Notice("variable_ignored", f"{name} is written in capitals"))
+                _skip_variable(name, environ[name], "is written in capitals", notices)
             continue
         value = environ[name]
         setting = known.get(name)
         if setting is None:
             if not _SERVICE_LINK_NAME.fullmatch(name):
-                notices.append(Notice("variable_ignored", f"{name} is no setting"))
+                _skip_variable(name, value, "is not a setting", notices)
         elif _SERVICE_LINK_VALUE.match(value):
             notices.append(
                 Notice("variable_ignored", f"{name}={value} describes a Kubernetes Service")
@@ -113,6 +117,15 @@ def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[s
     return found
 
 
+def _skip_variable(name: str, value: str, reason: str, notices: list[Notice]) -> None:
+    """Report an unknown variable, or raise ``SettingError`` if it looks like a protection."""
+    if trim(value) and looks_protective(name[len("KVNODE_") :]):
+        raise SettingError(
+            f"{name}: unknown security setting, which would not take effect; correct or remove it"
+        )
+    notices.append(Notice("variable_ignored", f"{name} {reason}"))
+
+
 # -- files ------------------------------------------------------------------------------------------
 
 
@@ -121,16 +134,17 @@ def _read_files(
     environ: Mapping[str, str],
     notices: list[Notice],
     definitions: list[Definition],
+    keys: dict[str, Given],
 ) -> dict[str, Value]:
     """Read the configuration files, then ``CONSUL_LOCAL_CONFIG`` (of Consul's image), then ``--hcl``.
 
-    A later one wins. The services and checks of all of them go to ``definitions``.
+    A later source wins. Services and checks are added to ``definitions``, and all other keys to ``keys``.
     """
     found: dict[str, Value] = {}
 
     def read(document: dict[str, Any], name: str) -> None:
         definitions.extend(take_definitions(document, name))
-        merge_files(found, read_members(document, name, notices))
+        merge_files(found, read_members(document, name, notices, keys))
 
     texts = [("CONSUL_LOCAL_CONFIG", environ.get("CONSUL_LOCAL_CONFIG", ""))]
     for path in where.config_file:
@@ -139,6 +153,7 @@ def _read_files(
     texts += [("-hcl", text) for text in where.hcl]
     for name, text in texts:
         read(parse_document(text.encode(), name, "hcl"), name)
+    settle_listeners(found, keys)
     return found
 
 
@@ -189,19 +204,6 @@ def _completed(given: Mapping[str, Any]) -> Config:
     return Config(**values)
 
 
-def _settled(notices: list[Notice], config: Config) -> Iterator[Notice]:
-    """Turn wishes for TLS between nodes into notices, unless the settings as a whole fulfil them."""
-    verified = bool(config.tls_cert_file) and config.tls_peers == "require"
-    for notice in notices:
-        if notice.event != PEER_TLS_WANTED:
-            yield notice
-        elif not verified:
-            wish = f"{notice.detail} asks for TLS between nodes, which needs --tls-cert-file"
-            yield Notice(
-                "protection_missing", f"{wish} and --tls-peers=require: they speak plain text"
-            )
-
-
 def _check(config: Config) -> None:
     """Check settings against each other.
 
@@ -230,7 +232,32 @@ def _check(config: Config) -> None:
         raise SettingError(f"--peer-port: {config.peer_port} is the HTTP port too")
 
 
+def _check_acl(config: Config, given: Mapping[str, Value]) -> None:
+    """Reject a default policy of deny that nothing enforces, unless ACLs are explicitly disabled."""
+    if config.acl_default_policy == "deny" and "acl_enabled" not in given:
+        raise SettingError(
+            "--acl-default-policy: deny has no effect while ACLs are disabled; set --acl-enabled, or "
+            "--acl-enabled=false to run without ACLs"
+        )
+
+
+def _check_https_port(config: Config, keys: Mapping[str, Given]) -> None:
+    """Reject plain HTTP on the port that a Consul file reserves for HTTPS."""
+    https = keys.get("ports.https")
+    is_plain = not (config.tls_cert_file and config.tls_http)
+    if https and is_plain and 0 < config.http_port == convert(SETTINGS["http_port"], *https):
+        raise SettingError(
+            f"{https.place}: this port would serve plain HTTP; set --tls-cert-file and --tls-key-file, and "
+            "leave --tls-http on"
+        )
+
+
 def _check_tls(config: Config) -> None:
+    if config.tls_verify_clients and not config.tls_http:
+        raise SettingError(
+            "--tls-verify-clients: client certificates require HTTPS, but --tls-http is off; change one of "
+            "the two"
+        )
     if bool(config.tls_cert_file) != bool(config.tls_key_file):
         missing = "--tls-key-file" if config.tls_cert_file else "--tls-cert-file"
         raise SettingError(f"{missing}: certificate and key are given together or not at all")

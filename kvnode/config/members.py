@@ -8,34 +8,38 @@ from typing import Any
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
 from kvnode.config.notices import Notice
+from kvnode.config.protections import Given, has_requirement, is_loopback, looks_protective
 from kvnode.config.settings import SETTINGS
-from kvnode.config.values import convert
+from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
 
 _BY_MEMBER: dict[str, tuple[Setting, int]] = {
     path: (setting, rank)
     for setting in SETTINGS.values()
     if setting.name not in ("config_file", "config_format", "hcl")  # where settings are, not what
-    for rank, path in enumerate((*setting.consul_json, setting.name))
+    for rank, path in enumerate(dict.fromkeys((*setting.consul_json, setting.name)))
 }
 """The setting that each member means, and its rank: of several members for one setting the highest counts."""
 _LEVELS_MAX = 4
-PEER_TLS_WANTED = "peer_tls_wanted"
-"""A notice that ``loading`` keeps or drops once it knows all settings."""
 
 
-def read_members(document: dict[str, Any], where: str, notices: list[Notice]) -> dict[str, Value]:
-    """Return the settings of one file.
+def read_members(
+    document: dict[str, Any], where: str, notices: list[Notice], keys: dict[str, Given]
+) -> dict[str, Value]:
+    """Return the settings of one file, and record each of its keys in ``keys``.
 
     Raises:
-        SettingError: A member cannot be used.
+        SettingError: A key has an invalid value, or is unknown and looks like a protection.
     """
     found: dict[str, Value] = {}
     ranks: dict[str, int] = {}
     https: Value = 0
     for member, raw in _flattened(document, "", where):
         place = f"{member} in {where}"
-        if member == "ports.https":
+        keys[member] = Given(raw, place)
+        if member == "acl_datacenter":
+            raw = True  # naming an ACL datacenter enables ACLs, whatever acl.enabled says
+        elif member == "ports.https":
             https = convert(SETTINGS["http_port"], raw, place)
             continue
         setting, rank = _BY_MEMBER.get(member, (None, 0))
@@ -49,6 +53,23 @@ def read_members(document: dict[str, Any], where: str, notices: list[Notice]) ->
             found[setting.name], ranks[setting.name] = convert(setting, raw, place), rank
     _settle_https(found, https, where, notices)
     return found
+
+
+def settle_listeners(found: dict[str, Value], keys: dict[str, Given]) -> None:
+    """Apply Consul's rules for ``addresses`` to the merged settings of all files."""
+    https, http = keys.get("ports.https"), keys.get("addresses.http")
+    if https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
+        keys.pop("addresses.https", None)  # there is no such listener
+    elif "addresses.https" in keys:
+        http = keys["addresses.https"]
+        keys.pop("addresses.http", None)
+    if http is None or not http.value:
+        return
+    # The address of one listener overrides client_addr, also that of a later file.
+    found["client"] = client = convert(SETTINGS["client"], *http)
+    if not is_loopback(str(client)):  # Consul's DNS port stays on client_addr
+        general = keys.get("client_addr", Given(SETTINGS["client"].default, "client_addr"))
+        found.setdefault("dns_client", convert(SETTINGS["dns_client"], *general))
 
 
 def joined(before: Value, more: Value) -> Value:
@@ -80,16 +101,18 @@ def _settle_https(found: dict[str, Value], https: Value, where: str, notices: li
 
 
 def _note(member: str, raw: Any, place: str, notices: list[Notice]) -> None:
-    """Add a notice about a member that is skipped, unless skipping it makes no difference."""
-    if consul.is_silent(member, raw):
+    """Report a key that is not a setting, unless skipping it makes no difference.
+
+    Raises:
+        SettingError: The key looks like a protection.
+    """
+    if consul.is_silent(member, raw) or has_requirement(member):
         return
-    if member in consul.PEER_TLS_MEMBERS:
-        if raw is True:
-            notices.append(Notice(PEER_TLS_WANTED, place))
-    elif consul.is_protecting(member, raw):
-        notices.append(Notice("protection_missing", f"{place} protects nothing here"))
-    else:
-        notices.append(Notice("member_ignored", f"{place} has no effect here"))
+    if looks_protective(member) and not consul.is_harmless(member) and not is_off(raw):
+        raise SettingError(
+            f"{place}: unknown security setting, which would not take effect; correct or remove it"
+        )
+    notices.append(Notice("member_ignored", f"{place} has no effect here"))
 
 
 def _flattened(document: dict[str, Any], prefix: str, where: str) -> Iterator[tuple[str, Any]]:

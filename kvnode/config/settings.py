@@ -393,6 +393,16 @@ class Config:
         "alone.",
         choices=("require", "prefer", "off"),
     )
+    tls_min_version: str = _security(
+        "tls12",
+        "Oldest TLS version that the HTTP port and the peer port accept. Consul's TLSv1_3 is understood; "
+        "versions before 1.2 mean tls12.",
+        choices=("tls12", "tls13"),
+        consul_json=(
+            "tls_min_version", "tls.defaults.tls_min_version", "tls.internal_rpc.tls_min_version",
+            "tls.https.tls_min_version",
+        ),
+    )  # fmt: skip
     tls_http: bool = _security(
         True,
         "Speak HTTPS on the HTTP port. Without effect while there is no --tls-cert-file.",
@@ -422,23 +432,49 @@ class Config:
         secret=True,
     )
 
+    http_allowed_origins: tuple[str, ...] = _security(
+        (),
+        "Origin of a web page that may send writes, such as https://admin.example.com; repeatable. * allows "
+        "every page. Other cross-origin writes from browsers are rejected with 403.",
+        form="origin",
+    )
+    http_allow_write_from: tuple[str, ...] = _security(
+        (),
+        "Network from which HTTP clients may send writes, such as 10.0.0.0/8; repeatable. None: any address.",
+        form="cidr",
+        consul_flags=("allow-write-http-from",),
+        consul_json=("http_config.allow_write_http_from",),
+    )
+    http_block_endpoints: tuple[str, ...] = _security(
+        (),
+        "Path prefix that this node rejects with 403, such as /v1/acl; repeatable.",
+        form="endpoint",
+        consul_json=("http_config.block_endpoints",),
+    )
+    http_response_headers: tuple[str, ...] = _security(
+        (),
+        "Header to add to every HTTP response, as Name:value; repeatable. For CORS or HSTS, for example.",
+        form="header",
+        consul_json=("http_config.response_headers",),
+    )
+
     acl_enabled: bool = _security(
         False,
         "Ask the access rules for every request. The same on all nodes.",
-        consul_json=("acl.enabled",),
+        consul_json=("acl.enabled", "acl_datacenter"),
     )
     acl_default_policy: str = _security(
         "allow",
         "What holds where no rule of a token says anything. warn: allow it, and log what deny would refuse, "
         "once for each token and kind of access.",
         choices=("allow", "warn", "deny"),
-        consul_json=("acl.default_policy", "acl_default_policy"),
+        consul_json=("acl_default_policy", "acl.default_policy"),
     )
     acl_initial_management: str = _security(
         "",
         "Secret of a token that may do everything, beside those that are stored; rather as the variable than "
         "as a flag.",
-        consul_json=("acl.tokens.initial_management", "acl.tokens.master", "acl_master_token"),
+        consul_json=("acl_master_token", "acl.tokens.master", "acl.tokens.initial_management"),
         secret=True,
     )
     acl_audit: str = _security(
@@ -450,13 +486,19 @@ class Config:
     acl_default_token: str = _security(
         "",
         "Secret of the token that holds for requests without one. Empty: the anonymous token.",
-        consul_json=("acl.tokens.default",),
+        consul_json=("acl_token", "acl.tokens.default"),
+        secret=True,
+    )
+    acl_dns_token: str = _security(
+        "",
+        "Secret of the token that DNS queries use. Empty: the same as for HTTP requests without a token.",
+        consul_json=("acl.tokens.dns",),
         secret=True,
     )
     acl_enable_key_list_policy: bool = _security(
         False,
         "To list keys needs a rule with list or write for the prefix; else what may be read is listed.",
-        consul_json=("acl.enable_key_list_policy", "acl_enable_key_list_policy"),
+        consul_json=("acl_enable_key_list_policy", "acl.enable_key_list_policy"),
     )
 
     log_level: str = _logs(

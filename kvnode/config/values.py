@@ -24,6 +24,16 @@ _NUMBER_CHARACTERS_MAX = 400
 """Searching a much longer text for units could take seconds."""
 _TRUE = frozenset({"1", "t", "true", "yes", "on"})
 _FALSE = frozenset({"0", "f", "false", "no", "off"})
+_SYNONYMS = {
+    "warning": "warn", "err": "error", "tlsv1_3": "tls13",
+    **dict.fromkeys(("tls10", "tls11", "tlsv1_0", "tlsv1_1", "tlsv1_2", "tls_auto"), "tls12"),
+}  # fmt: skip
+"""Consul's names for log levels and TLS versions. kvnode never accepts a version before 1.2."""
+
+
+def is_off(raw: Any) -> bool:
+    """Whether a value from a file is empty, or turns a switch off."""
+    return not raw or (isinstance(raw, str) and trim(raw).lower() in _FALSE)
 
 
 def convert(setting: Setting, raw: Any, where: str) -> Value:
@@ -63,9 +73,8 @@ def _text(setting: Setting, raw: Any, where: str) -> str:
         return raw
     if not setting.choices:
         return formed(setting, raw, where)
-    # Consul writes levels in capitals and has longer names for two of them.
     word = trim(raw).lower()
-    word = {"warning": "warn", "err": "error"}.get(word, word)
+    word = _SYNONYMS.get(word, word)
     if word not in setting.choices:
         raise SettingError(f"{where}: {raw!r} is none of {', '.join(setting.choices)}")
     return word
@@ -83,7 +92,7 @@ def _switch(raw: Any, where: str) -> bool:
 
 
 def _several(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:
-    if setting.form in ("pair", "ttl") and isinstance(raw, dict):
+    if setting.form in ("pair", "ttl", "header") and isinstance(raw, dict):
         raw = [f"{key}:{value}" if isinstance(value, str) else value for key, value in raw.items()]
     if isinstance(raw, str):
         parts = _split(setting, raw)
@@ -101,7 +110,7 @@ def _several(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:
 def _split(setting: Setting, raw: str) -> list[str]:
     """Split a list as people write it; no address has a comma or a space."""
     match setting.form:
-        case "whole":
+        case "whole" | "header":
             return [raw]
         case "path":
             parts = [raw] if os.path.lexists(raw) else trim(raw).split(",")

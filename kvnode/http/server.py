@@ -101,12 +101,14 @@ class HttpServer:
         self._tls, self._tls_refused = context.tls, context.tls_refused
 
     def public_store(self) -> Store:
-        """Return the store as somebody without a token may see it.
+        """Return the store as DNS clients may see it.
 
         Raises:
-            PermissionDenied: The token that holds for such is unknown.
+            PermissionDenied: The DNS token or the default token is unknown.
         """
-        return self._replica.store if self._access is None else self._access.store("")
+        if self._access is None:
+            return self._replica.store
+        return self._access.store(self._settings.acl_dns_token)
 
     @property
     def port(self) -> int:

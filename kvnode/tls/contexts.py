@@ -32,6 +32,7 @@ class TlsFiles:
     """Used between nodes: it must be valid for both ends, under the cluster's CA."""
     verify_clients: bool = False
     """Ask HTTP clients for a certificate of the CA."""
+    min_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -103,7 +104,7 @@ def _readable(files: TlsFiles) -> None:
 
 def _server(files: TlsFiles, *, verify: bool) -> ssl.SSLContext:
     context = server_context()
-    _harden(context)
+    _harden(context, files)
     _load_certificate(context, files)
     if verify:
         _trust(context, files.ca)
@@ -113,13 +114,14 @@ def _server(files: TlsFiles, *, verify: bool) -> ssl.SSLContext:
 
 def _client(files: TlsFiles) -> ssl.SSLContext:
     context = client_context()
-    _harden(context)
+    _harden(context, files)
     _load_certificate(context, files)
     _trust(context, files.ca)
     return context
 
 
-def _harden(context: ssl.SSLContext) -> None:
+def _harden(context: ssl.SSLContext, files: TlsFiles) -> None:
+    context.minimum_version = files.min_version
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
 
 
@@ -171,7 +173,7 @@ def _trial(files: TlsFiles) -> Leaf:
     server = _server(files, verify=files.peers)
     client = client_context()
     client.check_hostname = False  # peers check it against the name that they dial
-    _harden(client)
+    _harden(client, files)
     if files.peers:
         _load_certificate(client, files)
     # A certificate for HTTP alone may come from any CA, so the trial trusts the certificate itself.

@@ -84,6 +84,8 @@ export async function ask(method, path, { body, signal } = {}) {
   let answer;
   try {
     const headers = secret() ? { "X-Consul-Token": secret() } : {};
+    // Proves that a write is same-origin, also behind a plain HTTP proxy that rewrites the Host header.
+    if (method !== "GET") headers["X-Kvnode-UI"] = "1";
     const sent = fetch(method === "GET" ? withStale(path) : path, { method, body, signal, headers, cache: "no-store" });
     answer = await (signal ? sent : shownWaiting(sent));
   } catch (error) {

@@ -128,24 +128,6 @@ def test_letter_case_of_members_does_not_count(tmp_path: Path) -> None:
     assert (found.datacenter, found.http_port, noted) == ("x", 80, {})
 
 
-@pytest.mark.parametrize(
-    "members",
-    [
-        {"acl": {"tokens": {"initial": "x"}}},
-        {"acl_agent_token": "x"},
-        {"http_config": {"allow_write_http_from": ["10.0.0.0/8"]}},
-        {"tls_min_version": "tls13"},
-        {"tls": {"https": {"cert_file": "c"}}},
-        {"verify_outgoing": True},
-        {"tls": {"internal_rpc": {"verify_incoming": True}}},
-    ],
-)
-def test_a_protection_that_is_not_there_is_said_by_name(
-    members: dict[str, Any], tmp_path: Path
-) -> None:
-    assert set(settings_of(members, tmp_path)[1].values()) == {"protection_missing"}
-
-
 def test_what_is_so_anyway_is_no_news(tmp_path: Path) -> None:
     members: dict[str, Any] = {
         "leave_on_terminate": False, "ports": {"grpc": -1}, "encrypt_verify_incoming": True,

@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.agent.security import tls_files
+from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.tls.authority import make_certificate
 from kvnode.tls.contexts import TlsFiles, build
@@ -42,6 +44,14 @@ def test_old_versions_and_resumption_are_off(files):
     assert contexts.peer_client.check_hostname
     assert contexts.http.verify_mode is ssl.CERT_OPTIONAL
     assert contexts.http.num_tickets == 0
+
+
+def test_minimum_version_applies_to_both_ports(files):
+    settings = {"tls_cert_file": files.cert, "tls_key_file": files.key, "tls_ca_file": files.ca}
+    contexts = build(tls_files(Config(**settings, tls_min_version="tls13")))
+    for context in (contexts.peer_server, contexts.peer_client, contexts.http):
+        assert context is not None
+        assert context.minimum_version is ssl.TLSVersion.TLSv1_3
 
 
 def test_a_missing_file_is_named(files):

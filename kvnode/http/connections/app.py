@@ -29,6 +29,7 @@ from kvnode.http.connections.heads import (
     SLOW,
     UNKNOWN,
     bearer_of,
+    configured_head,
     missing_after,
 )
 from kvnode.http.connections.streams import Streams
@@ -37,6 +38,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.gate import LARGE_ANSWER_BYTES, LINGER_S, Gate
 from kvnode.http.messages import TEXT_TYPE, Refusal, Response, denying, encode, header_pairs
 from kvnode.http.operations import Request
+from kvnode.http.perimeter import Perimeter
 from kvnode.http.recorder import Recorder
 from kvnode.http.router import Match, Router
 from kvnode.http.runner import Runner
@@ -90,6 +92,8 @@ class App:
         self._recorder = recorder
         self._gate = gate
         self.clients = clients
+        self._perimeter = Perimeter(settings)
+        self._configured_headers = header_pairs(configured_head(settings.http_response_headers))
         self._loop = asyncio.get_running_loop()
         self._streams = Streams(settings, gate)
         self._uploads = Uploads(settings, gate)
@@ -154,9 +158,7 @@ class App:
                 if isinstance(found, Match):
                     label = found.route.path
                     try:
-                        if self.clients is not None and not raw_path.startswith(_UNLIMITED):
-                            secret = _secret_of(request, found.query)
-                            self.clients.admit(handler.client, secret, write=method in WRITES)
+                        self._admit(handler, request, found)
                         response = await self._answer(handler, request, found)
                     except LimitExceeded as error:
                         response = errors.refuse(error, v1=v1, write=method in WRITES)
@@ -178,6 +180,18 @@ class App:
         counted = method if method in _METHODS else "OTHER"  # a label must stay bounded
         self._recorder.observe(label, counted, response.status, self._loop.time() - started)
         return self._reply(response, close=close or self.closing)
+
+    def _admit(self, handler: FullConnection, request: web.BaseRequest, found: Match) -> None:
+        """Apply the checks that precede reading the body.
+
+        Raises:
+            Refusal: The node's settings forbid the request.
+            LimitExceeded: The client has exceeded its rate limit.
+        """
+        self._perimeter.check(request.method, found.path, request.headers, request.remote or "")
+        if self.clients is not None and not found.path.startswith(_UNLIMITED):
+            secret = _secret_of(request, found.query)
+            self.clients.admit(handler.client, secret, write=request.method in WRITES)
 
     def _is_stranger(self, request: web.BaseRequest, raw_path: bytes) -> bool:
         """Whether a client shows no certificate where one is needed."""
@@ -313,6 +327,7 @@ class App:
         headers = CIMultiDict(header_pairs(denying(head) if self.settings.denies else head))
         headers["X-Kvnode-Node"] = self.settings.node_header
         headers["Server"] = SERVER
+        headers.extend(self._configured_headers)
         return headers
 
 

@@ -24,12 +24,21 @@ from kvnode.http.blocking import Parked
 from kvnode.http.clients import ClientLimits, address_of
 from kvnode.http.connections.app import FullConnection
 from kvnode.http.connections.batches import PROBE, SMALL_BYTES, Batches, may_wait
-from kvnode.http.connections.heads import LONG_HEAD, LONG_URL, PART_OF_END, SLOW, Facts, read_block
+from kvnode.http.connections.heads import (
+    LONG_HEAD,
+    LONG_URL,
+    PART_OF_END,
+    SLOW,
+    Facts,
+    configured_head,
+    read_block,
+)
 from kvnode.http.connections.polling import Polling
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import LARGE_ANSWER_BYTES, LINGER_S, Gate
 from kvnode.http.messages import Response, denying, encode, encode_head, prettified
 from kvnode.http.paths import resolve
+from kvnode.http.perimeter import Perimeter
 from kvnode.http.query import parse_options
 from kvnode.http.recorder import Recorder
 from kvnode.http.routes import health, kv
@@ -83,6 +92,8 @@ class Hub:
         self.hand_over_to = hand_over_to
         self.connections: set[Connection] = set()
         self.closing = False
+        self.perimeter = Perimeter(settings)
+        self._configured_head = configured_head(settings.http_response_headers)
         self._denies = settings.denies
         self._loop = asyncio.get_running_loop()
         self.time = self._loop.time
@@ -99,9 +110,10 @@ class Hub:
 
     def _sweep(self) -> None:
         """Refresh the date; close who is idle or too slow. One timer for all connections."""
-        self._common = b"X-Kvnode-Node: %b\r\nServer: kvnode\r\nDate: %b\r\n" % (
+        self._common = b"X-Kvnode-Node: %b\r\nServer: kvnode\r\nDate: %b\r\n%b" % (
             self._node,
             formatdate(usegmt=True).encode(),
+            self._configured_head,
         )
         now = self.time()
         for connection in self.connections:
@@ -279,7 +291,7 @@ class Connection(asyncio.Protocol):
         self._write_in_progress = False
         self._refusal: Overloaded | None = None
         self._strange = False
-        """No client certificate was shown where one is needed; the full shell knows what is left."""
+        """The client lacks a required certificate or is restricted, so the aiohttp server must check it."""
         self.client = ""
         """Its address, where single clients have limits and this connection counts."""
         self._transport: asyncio.Transport = cast("asyncio.Transport", None)
@@ -296,6 +308,8 @@ class Connection(asyncio.Protocol):
         self._strange = hub.settings.clients_verified and not self._transport.get_extra_info(
             "peercert"
         )
+        if not hub.perimeter.is_default:
+            self._strange |= hub.perimeter.restricts_keys(address_of(transport))
         self._refusal = gate.connection_refusal()
         if self._refusal is None and hub.clients is not None:
             address = address_of(transport)

@@ -24,8 +24,10 @@ _LINE = re.compile(rb"(?:GET|PUT|POST|DELETE) /[!-~]* HTTP/1\.1\r\n").match
 UNKNOWN: Final = -1
 _LENGTH = re.compile(rb"[0-9]{1,10}").fullmatch
 _ODD_HEADERS = frozenset(
-    {b"transfer-encoding", b"expect", b"upgrade", b"idempotency-key", b"x-consul-namespace"}
+    b"transfer-encoding expect upgrade idempotency-key x-consul-namespace x-consul-partition origin "
+    b"sec-fetch-site".split()
 )
+"""Headers that only the aiohttp server evaluates. The last two mark a browser (``kvnode.http.perimeter``)."""
 _ONCE = re.compile(rb"(?im)^idempotency-key:[ \t]*([^\r\n]+)\r\n")
 _REMEMBERED_BLOCK_BYTES_MAX: Final = 768
 LINES_MAX = 1000
@@ -87,6 +89,12 @@ def _read_once(block: bytes) -> Facts | None:
         return None
     facts = read_block(_ONCE.sub(b"", block))
     return None if facts is None else facts._replace(once=keys[0])
+
+
+def configured_head(headers: tuple[str, ...]) -> bytes:
+    """Encode ``http_response_headers`` as header lines. The last value of a repeated name is used."""
+    lines = {header.partition(":")[0].lower(): header.replace(":", ": ", 1) for header in headers}
+    return "".join([line + "\r\n" for line in lines.values()]).encode("ascii")
 
 
 def bearer_of(authorization: str) -> str:

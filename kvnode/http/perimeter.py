@@ -1,0 +1,102 @@
+"""Restrictions that apply to a request before ACLs do: blocked endpoints, write sources, browser origins.
+
+Only the aiohttp server evaluates them. The fast path hands over every request with a browser's ``Origin`` or
+``Sec-Fetch-Site`` header, and every connection for which ``Perimeter.restricts_keys`` is true.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping
+from typing import Final
+
+from kvnode.config import Config
+from kvnode.http.messages import Refusal
+
+UI_HEADER: Final = "X-Kvnode-UI"
+"""Sent by the web UI. A page of another origin cannot set it without a CORS preflight."""
+
+_SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+_KEYS: Final = b"/v1/kv/"
+_ALIASES: Final = ((b"/kv/", _KEYS), (b"/v1/watch/", _KEYS), (b"/metrics", b"/v1/agent/metrics"))
+"""kvnode's own paths, each with the Consul path that serves the same data. Blocking that one blocks both."""
+_FAST_PATHS: Final = (_KEYS, b"/kv/", b"/health/live")
+_ORIGIN_SHOWN_MAX: Final = 200
+
+
+class Perimeter:
+    """Enforces ``http_block_endpoints``, ``http_allow_write_from`` and ``http_allowed_origins``."""
+
+    def __init__(self, config: Config) -> None:
+        self._blocked = tuple(prefix.encode() for prefix in config.http_block_endpoints)
+        self._writers = [ipaddress.ip_network(cidr) for cidr in config.http_allow_write_from]
+        self._origins = frozenset(config.http_allowed_origins)
+        self._blocks_fast_path = any(
+            path.startswith(prefix) or prefix.startswith(path)
+            for prefix in self._blocked
+            for path in _FAST_PATHS
+        )
+
+    @property
+    def is_default(self) -> bool:
+        """Whether no endpoint is blocked and every address may write."""
+        return not self._blocked and not self._writers
+
+    def restricts_keys(self, address: str) -> bool:
+        """Whether ``check`` could reject a fast-path request of a client that is not a browser."""
+        return self._blocks_fast_path or not self._may_write(address)
+
+    def check(self, method: str, path: bytes, headers: Mapping[str, str], address: str) -> None:
+        """Check a request before its body is read. ``path`` is decoded and normalized.
+
+        Raises:
+            Refusal: The request is forbidden (403). The first two messages are Consul's.
+        """
+        if self._blocked and self._is_blocked(path):
+            raise Refusal(403, "Endpoint is blocked by agent configuration")
+        if method in _SAFE_METHODS:
+            return
+        if not self._may_write(address):
+            raise Refusal(403, "Access is restricted")
+        if is_cross_origin(headers) and not self._allows(origin := headers.get("Origin", "")):
+            raise Refusal(
+                403,
+                f"cross-origin write from {origin[:_ORIGIN_SHOWN_MAX] or 'another site'} rejected, nothing "
+                "was stored; to allow it, add the origin to http_allowed_origins",
+            )
+
+    def _is_blocked(self, path: bytes) -> bool:
+        aliases = [consul + path[len(own) :] for own, consul in _ALIASES if path.startswith(own)]
+        return any(spelling.startswith(self._blocked) for spelling in (path, *aliases))
+
+    def _may_write(self, address: str) -> bool:
+        if not self._writers:
+            return True
+        try:
+            client = ipaddress.ip_address(address)
+        except ValueError:
+            return False
+        # A dual-stack socket reports an IPv4 client as ::ffff:10.0.0.1.
+        client = getattr(client, "ipv4_mapped", None) or client
+        return any(client in network for network in self._writers)
+
+    def _allows(self, origin: str) -> bool:
+        return "*" in self._origins or origin.lower() in self._origins
+
+
+def is_cross_origin(headers: Mapping[str, str]) -> bool:
+    """Whether a browser sent the request for a page of another origin.
+
+    Browsers send ``Sec-Fetch-Site`` only to HTTPS and loopback URLs. ``same-site`` counts as cross-origin,
+    because every port of localhost is the same site. Without that header, ``Origin`` is compared with the
+    host that the browser addressed. A proxy may have rewritten ``Host``, so the web UI identifies itself.
+    """
+    site = headers.get("Sec-Fetch-Site")
+    if site is not None:
+        return site not in ("same-origin", "none")
+    origin = headers.get("Origin")
+    if origin is None or UI_HEADER in headers:
+        return False
+    hosts = [headers.get("Host", ""), *headers.get("X-Forwarded-Host", "").split(",")]
+    authority = origin.partition("://")[2].lower()
+    return not authority or authority not in [host.strip().lower() for host in hosts]

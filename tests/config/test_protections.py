@@ -1,0 +1,189 @@
+"""Every Consul setting that protects something takes effect or stops the node."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+import pytest
+
+from kvnode.config import Loaded, SettingError, load
+
+TLS = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a")
+
+
+def nested(keys: dict[str, Any]) -> str:
+    """Return a JSON document for keys that are given as dotted paths."""
+    document: dict[str, Any] = {}
+    for path, value in keys.items():
+        *parents, name = path.split(".")
+        inner = document
+        for parent in parents:
+            inner = inner.setdefault(parent, {})
+        inner[name] = value
+    return json.dumps(document)
+
+
+def configured(*files: dict[str, Any], flags: tuple[str, ...] = ()) -> Loaded:
+    return load(["--data-dir=/d", *flags, *[f"-hcl={nested(keys)}" for keys in files]], {})
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        (
+            {"acl_datacenter": "dc1", "acl_default_policy": "deny"},
+            {"acl_enabled": True, "acl_default_policy": "deny"},
+        ),
+        ({"acl_datacenter": "dc1", "acl.enabled": False}, {"acl_enabled": True}),
+        (
+            {"acl.enabled": True, "acl.default_policy": "deny", "acl_default_policy": "allow"},
+            {"acl_default_policy": "deny"},
+        ),
+        (
+            {"acl.enable_key_list_policy": True, "acl_enable_key_list_policy": False},
+            {"acl_enable_key_list_policy": True},
+        ),
+        (
+            {"acl.tokens.initial_management": "new", "acl_master_token": "old"},
+            {"acl_initial_management": "new"},
+        ),
+        ({"acl_token": "t", "acl.tokens.dns": "d"}, {"acl_default_token": "t", "acl_dns_token": "d"}),
+        ({"acl.enabled": False, "acl.default_policy": "deny"}, {"acl_enabled": False}),
+        (
+            {"http_config.allow_write_http_from": ["10.1.2.3/8"], "http_config.block_endpoints": ["/v1/acl"]},
+            {"http_allow_write_from": ("10.0.0.0/8",), "http_block_endpoints": ("/v1/acl",)},
+        ),
+        (
+            {"http_config.response_headers": {"Cache-Control": "no-store, private"}},
+            {"http_response_headers": ("Cache-Control:no-store, private",)},
+        ),
+        ({"tls.defaults.tls_min_version": "TLSv1_3"}, {"tls_min_version": "tls13"}),
+        ({"tls_min_version": "tls10"}, {"tls_min_version": "tls12"}),
+        ({"addresses.http": "0.0.0.0"}, {"client": "0.0.0.0", "dns_client": "127.0.0.1"}),
+        (
+            {"client_addr": "0.0.0.0", "addresses.https": "127.0.0.2", "ports.http": -1, "ports.https": 1},
+            {"client": "127.0.0.2", "http_port": 1},
+        ),
+        ({"verify_outgoing": True, "verify_server_hostname": True, "ca_path": "/ca"}, {}),
+        ({"tls.https.cert_file": "c", "tls_cipher_suites": "x", "tls_min_version": "tls13"}, {}),
+        ({"acl_agent_token": "t", "acl_ttl": "1s", "acl_down_policy": "extend-cache"}, {}),
+        ({"primary_datacenter": "other", "limits.rpc_rate": -1, "auto_encrypt.tls": False}, {}),
+    ],
+)  # fmt: skip
+def test_protection_takes_effect(keys: dict[str, Any], expected: dict[str, Any]) -> None:
+    loaded = configured(keys, flags=TLS)
+    assert {name: getattr(loaded.config, name) for name in expected} == expected
+    assert loaded.notices == ()
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("acl.enabeld", True),
+        ("acl.tokens.initial", "secret"),
+        ("acl.msp_disable_bootstrap", True),
+        ("acl.down_policy", "deny"),
+        ("acl_down_policy", "deny"),
+        ("acl_datacenter", "other"),
+        ("primary_datacenter", "other"),
+        ("audit.enabled", True),
+        ("auto_config.enabled", True),
+        ("auto_encrypt.tls", True),
+        ("auto_encrypt", [{"tls": True}, {"ip_san": []}]),
+        ("ca_path", "/ca"),
+        ("enable_agent_tls_for_checks", True),
+        ("http_config.block_endpoint", ["/v1/acl"]),
+        ("http_config.block_endpoints", ["v1/acl"]),
+        ("http_config.allow_write_http_from", ["office"]),
+        ("http_config.response_headers", {"Content-Length": "0"}),
+        ("http_config.response_headers", {"A": "b\r\nC: d"}),
+        ("http_allowed_origins", ["example.com"]),
+        ("limits.rpc_rate", 100),
+        ("partition", "team"),
+        ("segment", "alpha"),
+        ("serf_lan_allowed_cidrs", ["10.0.0.0/8"]),
+        ("tls.defaults.tls_cipher_suites", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
+        ("tls.https.cert_file", "c"),
+        ("tls.internal_rpc.verify_incoming", True),
+        ("tls.internal_rpc.verify_server_hostname", True),
+        ("verify_incoming_rpc", True),
+        ("verify_outgoing", True),
+        ("verify_outgoing", "true"),
+    ],
+)
+def test_protection_without_effect_stops_the_node(key: str, value: Any) -> None:
+    with pytest.raises(SettingError, match=f"^{re.escape(key)} in -hcl: "):
+        configured({"acl.enabled": True, key: value})
+
+
+@pytest.mark.parametrize(
+    ("files", "flags", "named"),
+    [
+        ([{"acl_default_policy": "deny"}], (), "--acl-default-policy"),
+        ([{"ports.http": -1, "ports.https": 8501}], (), "ports.https"),
+        ([{"verify_incoming": True}], (*TLS, "--no-tls-http"), "--tls-verify-clients"),
+        ([{"verify_outgoing": True}], (*TLS, "--tls-peers=prefer"), "verify_outgoing"),
+        ([{"addresses.http": "127.0.0.1"}], ("-client=0.0.0.0",), "addresses.http"),
+        ([], ("-serf-lan-allowed-cidrs", "10.0.0.0/8"), "-serf-lan-allowed-cidrs"),
+        (
+            [{"tls.https.verify_incoming": True}, {"tls.defaults.verify_incoming": False}],
+            TLS,
+            "tls.https.verify_incoming",
+        ),
+        (
+            [{"tls.defaults.tls_min_version": "TLSv1_3", "tls.https.tls_min_version": "TLSv1_2"}],
+            TLS,
+            "tls.defaults.tls_min_version",
+        ),
+        (
+            [
+                {
+                    "verify_incoming": True,
+                    "tls.defaults.ca_file": "a",
+                    "tls.internal_rpc.ca_file": "b",
+                }
+            ],
+            TLS[:2],
+            "tls.internal_rpc.ca_file",
+        ),
+    ],
+)
+def test_protection_that_another_setting_defeats_stops_the_node(
+    files: list[dict[str, Any]], flags: tuple[str, ...], named: str
+) -> None:
+    with pytest.raises(SettingError, match=f"^{re.escape(named)}"):
+        configured(*files, flags=flags)
+
+
+def test_later_file_can_withdraw_a_protection() -> None:
+    assert configured({"verify_outgoing": True}, {"verify_outgoing": False}).notices == ()
+
+
+def test_listener_address_overrides_client_addr_of_a_later_file() -> None:
+    loaded = configured({"addresses.http": "127.0.0.1"}, {"client_addr": "0.0.0.0"})
+    assert loaded.config.client == "127.0.0.1"
+
+
+def test_repeated_json_block_is_rejected() -> None:
+    text = '{"acl": {"enabled": true}, "acl": {"tokens": {"default": "t"}}}'
+    with pytest.raises(SettingError, match="acl in -hcl: given more than once"):
+        load(["--dev", f"-hcl={text}"], {})
+
+
+@pytest.mark.parametrize("name", ["KVNODE_ACL_ENABLE", "kvnode_acl_enabled", "KVNODE_TLS_VERIFY"])
+def test_misspelled_security_variable_stops_the_node(name: str) -> None:
+    with pytest.raises(SettingError, match=f"^{name}: unknown security setting"):
+        load(["--dev"], {name: "true"})
+
+
+def test_keys_for_absent_features_are_only_reported() -> None:
+    keys = {"tls.grpc.verify_incoming": True, "serf_wan_allowed_cidrs": ["10.0.0.0/8"]}
+    assert [notice.event for notice in configured(keys).notices] == ["member_ignored"] * 2
+
+
+def test_origins_are_normalized() -> None:
+    flags = ("--http-allowed-origins=HTTPS://Admin.example:443/,http://[::1]:3000",)
+    origins = configured(flags=flags).config.http_allowed_origins
+    assert origins == ("https://admin.example", "http://[::1]:3000")
