@@ -72,6 +72,7 @@ _BOOTSTRAPPED: Final = b"acl-token-bootstrap"
 _TIME: Final = Struct(">Bqih")
 """Go's binary form: version, seconds since the year 1, nanoseconds, minutes from UTC (-1: UTC itself)."""
 _YEAR_1: Final = datetime(1, 1, 1, tzinfo=UTC)
+_CONFIG_DEPTH_MAX: Final = 32
 _is_hash: Final = re.compile("[0-9a-f]{64}").fullmatch
 
 
@@ -112,7 +113,8 @@ def access_records(view: View) -> Iterator[bytes]:
                 b"Description": method.description,
                 b"MaxTokenTTL": method.token_ttl_ns,
                 b"TokenLocality": method.locality,
-                b"Config": json.loads(method.config),
+                b"Config": _consul_config(method.config),
+                records.EXTRA: {b"JSON": method.config},
                 **indexes(method),
             },
         )
@@ -124,6 +126,25 @@ def access_records(view: View) -> Iterator[bytes]:
     if first is not None:
         made_at = {b"Key": _BOOTSTRAPPED, b"Value": first.modify_index}
         yield write_record(records.TABLE_INDEX, made_at)
+
+
+def _consul_config(config: str) -> object:
+    """Decode the configuration of an auth method for Consul; kvnode restores the exact JSON instead.
+
+    Earlier releases accepted any nesting depth. Parts that are too deep to encode or decode become null.
+    """
+    try:
+        return _pruned(json.loads(config), _CONFIG_DEPTH_MAX)
+    except RecursionError:
+        return None
+
+
+def _pruned(value: object, depth: int) -> object:
+    if isinstance(value, dict):
+        return {key: _pruned(item, depth - 1) for key, item in value.items()} if depth else None
+    if isinstance(value, list):
+        return [_pruned(item, depth - 1) for item in value] if depth else None
+    return value
 
 
 def _described(value: Policy | Role) -> Fields:

@@ -76,9 +76,20 @@ class Record(NamedTuple):
 
 
 def pack(value: object) -> bytes:
-    """Encode as Consul does."""
-    data: bytes = msgpack.packb(value, use_bin_type=False)
+    """Encode a value as Consul does. Stored JSON that msgpack cannot represent never fails a save.
+
+    A lone surrogate is written as its three bytes, and an integer beyond 64 bits as a string.
+    """
+    data: bytes = msgpack.packb(
+        value, use_bin_type=False, unicode_errors="surrogatepass", default=_large_integer
+    )
     return data
+
+
+def _large_integer(value: object) -> str:
+    if not isinstance(value, int):
+        raise TypeError(f"cannot encode {type(value).__name__} in an archive")
+    return str(value)
 
 
 def write_record(kind: int, fields: Fields) -> bytes:
