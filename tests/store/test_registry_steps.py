@@ -82,3 +82,9 @@ def test_a_step_reads_a_few_rows(command: Command) -> None:
 
 def test_one_instance_goes_without_a_look_at_all_others() -> None:
     assert sum(rows_by_step(Deregister("n", service_id="s7"))) <= ROWS_MAX
+
+
+def test_many_node_checks_read_the_services_of_their_node_once() -> None:
+    checks = tuple(Check("n", f"new{number}", "c", "passing") for number in range(20))
+    one, many = (sum(rows_by_step(Register("n", checks=some))) for some in (checks[:1], checks))
+    assert many < 2 * one

@@ -1,0 +1,152 @@
+"""Requests above the limits, reserved IDs and unsupported fields are rejected before they reach the log."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+
+from kvnode import limits
+from kvnode.store.registry import Register
+from kvnode.store.registry_records import Service
+from tests.conformance.wire import Answer
+from tests.http.conftest import Node
+
+SERVICE, CHECK = "agent/service/register", "agent/check/register"
+TTL = {"TTL": "24h"}
+UNKNOWN = {f"x{number}": 1 for number in range(30_000)}
+TEMPLATE = {"Type": "name_prefix_match"}
+
+
+async def send(node: Node, path: str, body: Any) -> Answer:
+    method = "POST" if path == "query" else "PUT"
+    return await node.wire(method, f"/v1/{path}", json.dumps(body).encode())
+
+
+def catalog(**fields: Any) -> dict[str, Any]:
+    return {"Node": "n", "Address": "a", **fields}
+
+
+def query(template: dict[str, str] | None = None, **service: Any) -> dict[str, Any]:
+    return {"Name": "q", "Template": template, "Service": {"Service": "s", **service}}
+
+
+def txn(kind: str, record: dict[str, Any], verb: str = "set") -> list[Any]:
+    return [{kind: {"Verb": verb, "Node": "kvnode-0", kind: record}}]
+
+
+REJECTED = [
+    (SERVICE, {"Name": "a", "Tags": ["t" * 490_000], "Checks": [TTL] * 1024}, "number of checks"),
+    (SERVICE, {"Name": "a", "Tags": ["t" * 490_000], "Check": TTL}, "size of the tags"),
+    (SERVICE, {"Name": "a", "Tags": ["t"] * 70_000}, "number of values"),
+    (SERVICE, {"Name": "a", "Tags": ["t"] * 2000}, "number of tags"),
+    (SERVICE, {"Name": "a" * 250_000, "Checks": [TTL] * 200}, "name or ID"),
+    (SERVICE, {"Name": "a", "Meta": {"k": "v" * 513}}, "metadata value"),
+    (SERVICE, {"Name": "a", "Meta": dict.fromkeys(map(str, range(65)), "")}, "metadata pairs"),
+    (SERVICE, {"Name": "a", **UNKNOWN}, "unknown fields"),
+    (SERVICE, {"Name": "a", "Checks": [TTL | {f"x{n}": 1} for n in range(99)]}, "unknown fields"),
+    (CHECK, {"Name": "c", "Notes": "n" * 200_000, **TTL}, "total size of one"),
+    ("catalog/register", catalog(Node="n" * 2000), "name or ID"),
+    ("txn", [{"KV": {"Verb": "set", "Key": "k", **UNKNOWN}}], "unknown fields"),
+    ("txn", txn("Service", {"Service": "s", "Tags": ["t" * 400_000]}), "size of the tags"),
+    ("session/create", {"Name": "n" * 66_000}, "name of a session"),
+    ("session/create", {"NodeChecks": ["serfHealth"] * 1000}, "checks of a session"),
+    ("query", query(TEMPLATE, Service="${name.full}" * 40_000), "size of a query"),
+    ("query", query(TEMPLATE, Service="${name.full}" * 1000), "number of variables"),
+    ("query", query(TEMPLATE | {"Regexp": "(a)" * 120_000}), "size of a query"),
+    ("query", query(TEMPLATE | {"Regexp": r"\pL{40}"}), "compiled size"),
+    ("event/fire/e?node=" + quote(r"\pL{40}"), "", "compiled size"),
+    # Reserved IDs
+    (CHECK, {"Name": "serfHealth", **TTL}, "reserved"),
+    (SERVICE, {"Name": "a", "Check": {"CheckID": "SERFhealth", **TTL}}, "reserved"),
+    (SERVICE, {"Name": "a", "Check": {"CheckID": "_node_maintenance", **TTL}}, "reserved"),
+    (SERVICE, {"Name": "a", "Check": {"CheckID": "_service_maintenance:b", **TTL}}, "reserved"),
+    (SERVICE, {"Name": "a", "ID": "consul"}, "reserved"),
+    ("catalog/register", catalog(Check={"Name": "serfHealth", "ServiceID": "a"}), "reserved"),
+    ("txn", txn("Check", {"Node": "n", "Name": "_node_maintenance", "ServiceID": "a"}), "reserved"),
+    # Fields that would change the meaning
+    ("session/create", {"Namespace": "team"}, "Namespace"),
+    ("session/create", {"ServiceChecks": [{"ID": "c", "Namespace": "team"}]}, "Namespace"),
+    ("query", query(Peer="p"), "Peer"),
+    ("query", query(SamenessGroup="g"), "SamenessGroup"),
+    ("query", query(Partition="p"), "Partition"),
+    ("query", query(Failover={"Targets": [{"Peer": "p"}]}), "Targets"),
+]
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "reason"), REJECTED, ids=[f"{case[0]}: {case[2]}" for case in REJECTED]
+)
+async def test_request_is_rejected_before_the_log(
+    node: Node, path: str, body: Any, reason: str
+) -> None:
+    response = await send(node, path, body)
+    assert response.status in (400, 409, 500)
+    assert reason in response.text
+    assert node.replica.commands == []
+
+
+async def test_large_realistic_registration_is_accepted(node: Node) -> None:
+    rule = "traefik.http.routers.web{0}.rule=Host(`web{0}.example.com`) && PathPrefix(`/api`)"
+    body = {
+        "Name": "web",
+        "Tags": [rule.format(number) for number in range(300)],
+        "Meta": {f"key{number}": "v" * 512 for number in range(64)},
+        "Checks": [TTL | {"Extra": 1}] * 16,
+    }
+    assert (await send(node, SERVICE, body)).status == 200
+
+
+async def test_external_node_may_have_the_reserved_checks(node: Node) -> None:
+    checks = [{"Name": "serfHealth"}, {"Name": "_service_maintenance:s", "ServiceID": "s"}]
+    body = catalog(Service={"Service": "s"}, Checks=checks)
+    assert (await send(node, "catalog/register", body)).status == 200
+
+
+async def test_stored_service_above_the_limits_can_be_read_and_deleted(node: Node) -> None:
+    name = "s" * 2 * limits.NAME.maximum
+    stored = Service("kvnode-0", name, name, ("t",) * 2 * limits.TAGS.maximum)
+    node.replica.store.apply_batch([(10, Register("kvnode-0", service=stored))])
+    node.replica.next_index = 11
+    assert len((await node.wire("GET", f"/v1/catalog/service/{name}")).json) == 1
+    deletion = txn("Service", {"ID": name, "Service": name}, "delete")
+    assert (await send(node, "txn", deletion)).status == 200
+    assert (await node.wire("GET", f"/v1/catalog/service/{name}")).json == []
+
+
+async def test_filter_of_expensive_patterns_is_rejected(node: Node) -> None:
+    expression = " or ".join(rf"Node matches `\pL{{40}}{number}`" for number in range(125))
+    response = await node.wire("GET", f"/v1/catalog/nodes?filter={quote(expression)}")
+    assert response.status == 400
+    assert "compiled size" in response.text
+
+
+async def test_filter_stops_at_an_item_that_is_too_expensive(node: Node) -> None:
+    await send(node, CHECK, {"Name": "c", "Notes": "a" * 100_000, **TTL})
+    path = "/v1/health/state/any?filter="
+    assert len((await node.wire("GET", path + quote("Notes matches `^a+$`"))).json) == 1
+    response = await node.wire("GET", path + quote("Notes matches `(.*){200}x`"))
+    assert response.status == 400
+    assert "cost of matching" in response.text
+
+
+async def test_template_output_is_limited_for_a_long_name(node: Node) -> None:
+    await send(node, "query", query(TEMPLATE, Service="${name.full}" * 200))
+    assert (await node.wire("GET", "/v1/query/qq/explain")).status == 200
+    response = await node.wire("GET", f"/v1/query/{'q' * 10_000}/execute")
+    assert "values that a template inserts" in response.text
+
+
+async def test_query_for_mesh_instances_finds_none(node: Node) -> None:
+    await send(node, "query", query(Service="consul", Connect=True))
+    assert (await node.wire("GET", "/v1/query/q/execute")).json["Nodes"] == []
+
+
+async def test_session_depends_on_both_lists_of_checks(node: Node) -> None:
+    await send(node, CHECK, {"Name": "c", "Status": "passing", **TTL})
+    await send(node, "session/create", {"NodeChecks": ["serfHealth"], "Checks": ["c"]})
+    assert len((await node.wire("GET", "/v1/session/list")).json) == 1
+    await node.wire("PUT", "/v1/agent/check/fail/c")
+    assert (await node.wire("GET", "/v1/session/list")).json == []
