@@ -17,19 +17,19 @@ from kvnode.raft.types import NodeId, Role, Term
 
 
 def tick_follower(core: Core) -> None:
-    """One tick of anybody but the leader: campaign when the time-out passed.
+    """Advance a non-leader's election timer. When it expires, campaign or at least forget the leader.
 
-    Not before the disk has the last campaign: nothing could be said, and a disk slower than the
-    time-out would have each candidate give up before its requests have left.
+    A node does not campaign before its last term and vote are durable: no request could leave, and on a disk
+    slower than the timeout each candidate would give up before its requests were sent. A learner never
+    campaigns, but it must not keep reporting a leader that it no longer hears (RC-35).
     """
     core.elapsed += 1
-    if (
-        core.elapsed >= core.timeout
-        and core.may_campaign
-        and core.is_state_durable
-        and not core.has_promised
-    ):
+    if core.elapsed < core.timeout:
+        return
+    if core.may_campaign and core.is_state_durable and not core.has_promised:
         campaign(core)
+    elif core.leader_id is not None:
+        core.become_follower(core.term, None)
 
 
 def campaign(core: Core) -> None:

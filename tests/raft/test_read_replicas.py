@@ -134,3 +134,27 @@ def test_one_that_became_a_voter_gets_everything_like_the_others() -> None:
     leader.raw.propose([b"a"])
     sent = [m for m in leader.handle() if isinstance(m, AppendEntries)]
     assert {m.to for m in sent} == {nid(2), nid(3), reader.id}
+
+
+@pytest.mark.parametrize("read_replica", [True, False])
+def test_non_voter_forgets_a_silent_leader_without_campaigning(read_replica: bool) -> None:
+    """RC-35."""
+    cluster, leader, _ = start(0)
+    node = cluster.boot(nid(4))
+    joining = leader.raw.membership.with_learner(member(nid(4)), read_replica=read_replica)
+    leader.raw.propose_membership(joining)
+    cluster.run(2 * PACE)
+    for _ in range(20 * PACE):
+        cluster.run(1)
+        assert node.raw.leader_id == nid(1)
+
+    sent: list[Message] = []
+    cluster.on_send = sent.append
+    cluster.isolate(4)
+    cluster.run(8 * PACE)
+    assert (node.raw.leader_id, node.raw.term) == (None, leader.raw.term)
+    assert not [message for message in sent if message.sender == nid(4)]
+
+    cluster.heal()
+    cluster.run(PACE)
+    assert node.raw.leader_id == nid(1)
