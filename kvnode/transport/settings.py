@@ -46,8 +46,10 @@ class TransportSettings:
     bulk_silent_pings_max: int = 15
     """The same for bulk lanes, where a full pipe may hold a ping back for long; a write buffer that
     gets shorter counts as a sign of life, and when the fast lane breaks, the bulk lane is closed too."""
-    snapshot_window: int = 4
-    """Chunks under way before one is acknowledged."""
+    snapshot_window: int = 64
+    """Maximum number of unacknowledged snapshot chunks."""
+    snapshot_window_bytes: int = 8 * MIB
+    """No further chunk is sent while this many bytes are unacknowledged."""
     snapshot_stall_s: float = 30.0
     """Longest wait for one step of a snapshot stream: a chunk to send, an acknowledgement."""
     snapshot_commit_s: float = 120.0

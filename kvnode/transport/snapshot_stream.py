@@ -4,7 +4,7 @@
     BEGIN term, meta            →       handler.on_snapshot_begin
                                 ←       ACCEPTED yes | no, reason
     CHUNK number, crc, bytes    →       handler.on_snapshot_chunk … done
-                                ←       ACK number          (at most ``snapshot_window`` unacknowledged)
+                                ←       ACK number          (the window limits unacknowledged chunks)
     END chunks, bytes           →       handler.on_snapshot_end … done
                                 ←       DONE yes | no, reason   ("yes": all of it is durable)
 
@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 from zlib import crc32
 
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
@@ -31,6 +31,9 @@ from kvnode.transport.framing import pack_frame
 
 CHUNK_SLACK_BYTES = 1024
 """Room for the other fields of a chunk's frame."""
+WIDE_WINDOW_LEVEL: Final = 2
+NARROW_WINDOW: Final = 4
+"""A receiver below ``WIDE_WINDOW_LEVEL`` closes the stream when more chunks than this are unacknowledged."""
 
 
 class SnapshotSender:
@@ -48,6 +51,11 @@ class SnapshotSender:
         self._sent = 0
         self._acknowledged = 0
         self._bytes = 0
+        self._unacknowledged: deque[int] = deque()
+        """Sizes of the chunks in flight."""
+        peer = connection.peer
+        is_wide = peer is not None and peer.level >= WIDE_WINDOW_LEVEL
+        self._window = self._settings.snapshot_window if is_wide else NARROW_WINDOW
         connection.snapshot = self
 
     async def run(
@@ -70,6 +78,7 @@ class SnapshotSender:
             self._check(self._finished)
             self._sent += 1
             self._bytes += len(chunk)
+            self._unacknowledged.append(len(chunk))
             self._send((framing.SNAPSHOT_CHUNK, self._sent, crc32(chunk), chunk))
         self._end_sent = True
         self._send((framing.SNAPSHOT_END, self._sent, self._bytes))
@@ -87,6 +96,7 @@ class SnapshotSender:
                         "a snapshot chunk was acknowledged before it was sent"
                     )
                 self._acknowledged = number
+                self._unacknowledged.popleft()
             case (framing.SNAPSHOT_DONE, bool(ok), str(text)) if self._finished is None:
                 if ok and not self._end_sent:
                     raise RemoteProtocolError("a snapshot was stored before its end was sent")
@@ -132,7 +142,8 @@ class SnapshotSender:
                 raise PeerUnreachable(f"the snapshot stood still for {timeout_s} s") from error
 
     def _has_room(self) -> bool:
-        return self._sent - self._acknowledged < self._settings.snapshot_window
+        sizes = self._unacknowledged
+        return len(sizes) < self._window and sum(sizes) < self._settings.snapshot_window_bytes
 
     def _check(self, verdict: tuple[bool, str] | None) -> None:
         if verdict is not None and not verdict[0]:
@@ -156,6 +167,7 @@ class SnapshotReceiver:
         self._handler = handler
         self._finished = finished
         self._window = connection.hub.settings.snapshot_window
+        self._window_bytes = connection.hub.settings.snapshot_window_bytes
         self._waiting: deque[bytes] = deque()
         self._busy = False
         self._begun = False
@@ -211,6 +223,11 @@ class SnapshotReceiver:
     def _on_chunk(self, number: int, crc: int, chunk: bytes) -> None:
         if number != self._received + 1 or number - self._written > self._window:
             raise RemoteProtocolError(f"snapshot chunk {number} is out of order")
+        if (
+            sum(map(len, self._waiting)) >= self._window_bytes
+            and len(self._waiting) >= NARROW_WINDOW
+        ):
+            raise RemoteProtocolError(f"snapshot chunk {number} exceeds the window")
         if not chunk or crc32(chunk) != crc:
             raise RemoteProtocolError(f"snapshot chunk {number} was damaged on its way")
         self._received = number

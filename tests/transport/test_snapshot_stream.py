@@ -12,6 +12,7 @@ from kvnode.transport.codec import encode_meta
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame
 from kvnode.transport.settings import TransportSettings
+from tests.transport.conftest import make_hello
 
 META = SnapshotMeta(LogId(42, 7), Membership(frozenset({"a"}), members=(Member("a", "n", "h:1"),)))
 
@@ -75,6 +76,29 @@ async def test_a_slow_receiver_holds_the_sender_back(net):
         await asyncio.sleep(0)
     assert await future is None
     assert len(b.recorder.chunks) == 100
+
+
+@pytest.mark.parametrize(
+    ("level", "chunk_bytes", "window"), [(0, 10, 4), (1, 10, 4), (2, 10, 64), (2, 1 << 20, 8)]
+)
+async def test_window_depends_on_the_receivers_level_and_the_chunk_size(
+    net, level, chunk_bytes, window
+):
+    """Released versions close a stream with more than four unacknowledged chunks."""
+    a, b = await net.start("a"), await net.start("b", hello=make_hello("b", level=level))
+    net.connect(a, b)
+    await net.until(lambda: a.connected() == {"b": True})
+    b.recorder.held_chunks = []
+    source = Source([bytes(chunk_bytes)] * (window + 3))
+    future = stream(a, "b", source)
+    await net.until(lambda: b.recorder.held_chunks and source.asked > window)
+    a.send("b", [Heartbeat("a", "b", 7, 0, 1)])  # takes longer than sending one more chunk would
+    await net.until(lambda: b.recorder.messages)
+    assert source.asked == window + 1
+    held, b.recorder.held_chunks = b.recorder.held_chunks, None
+    held.pop()(None)
+    assert await future is None
+    assert len(b.recorder.chunks) == window + 3
 
 
 async def test_heartbeats_pass_while_a_snapshot_streams(net):
@@ -221,7 +245,7 @@ CHUNK = (framing.SNAPSHOT_CHUNK, 1, crc32(b"x"), b"x")
         [BEGIN, CHUNK, (framing.SNAPSHOT_END, 2, 2)],  # a chunk is missing
         [BEGIN, CHUNK, (framing.SNAPSHOT_END, 1, 2)],
         [BEGIN, (framing.SNAPSHOT_ACK, 1)],
-        [BEGIN, *((framing.SNAPSHOT_CHUNK, n, crc32(b"x"), b"x") for n in range(1, 9))],  # window
+        [BEGIN, *((framing.SNAPSHOT_CHUNK, n, crc32(b"x"), b"x") for n in range(1, 70))],  # window
         [BEGIN, (framing.RAFT,)],
         [BEGIN, CHUNK, (framing.SNAPSHOT_END, 1, 1), CHUNK],
     ],
