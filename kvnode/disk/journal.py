@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+import time
 from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
@@ -25,6 +26,11 @@ from kvnode.raft.types import ZERO, Entry, HardState, Membership
 
 REST_S = 1.0
 """After so many seconds without a call the end of the log is noted. See ``JournalCore.rest``."""
+SLOW_GROUP_S = 0.1
+"""After a group that took this long, the spare segment is not extended until the journal is idle."""
+REST_FACTOR = 10
+REST_MAX_S = 10.0
+"""On a slow disk the journal is idle after ``REST_FACTOR`` times the last group's duration, at most this."""
 
 
 class Save(NamedTuple):
@@ -369,22 +375,32 @@ class ThreadJournal:
         self._queue.put((operation, done))
 
     def _work(self) -> None:
-        """Take everything that waits, execute it as one group, report it, and again; or rest a while."""
+        """Execute all queued calls as one group, report it, and repeat; do housekeeping in between.
+
+        Housekeeping syncs too, and a call that arrives meanwhile waits for that. On a slow disk it would
+        double the latency of writes, so there it is postponed until the journal is idle.
+        """
         closing = False
+        took_s = 0.0
         pause_s = None if self._core.is_at_rest else REST_S
         while not closing:
             taken, closing = self._take(pause_s)
-            pause_s = REST_S if taken else None
             if closing and not taken:
                 return
             # Read only now: a failure on the loop's side holds for the calls that came after it.
+            started, syncs = time.monotonic(), self._core.syncs
             failure = self._failure or self._execute(taken)
+            if taken and self._core.syncs > syncs:  # an empty save says nothing about the disk
+                took_s = time.monotonic() - started
+            pause_s = max(REST_S, min(REST_FACTOR * took_s, REST_MAX_S)) if taken else None
             try:
                 self._loop.call_soon_threadsafe(
                     self._complete_group, [done for _, done in taken], failure
                 )
             except RuntimeError:
                 return  # the loop was closed under us: nobody is left to be told
+            if taken and took_s >= SLOW_GROUP_S:
+                continue
             # One piece after each group, and all of them while nobody waits.
             while failure is None and self._core.maintain() and self._queue.empty():
                 pass

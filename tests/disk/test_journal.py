@@ -613,3 +613,24 @@ async def test_a_completion_that_breaks_off_stops_the_node(
         found = await seen.get()
     assert isinstance(found, InvariantBroken)
     assert isinstance(found.__cause__, ValueError)
+
+
+async def test_slow_disk_gets_no_housekeeping_between_writes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each write would wait for the spare segment's sync as well as for its own."""
+    monkeypatch.setattr(journal_module, "SLOW_GROUP_S", 0.0)
+    monkeypatch.setattr(journal_module, "REST_S", 0.0)
+    monkeypatch.setattr(journal_module, "REST_FACTOR", 1e12)
+    monkeypatch.setattr(journal_module, "REST_MAX_S", 3600.0)
+    disk = CrashDisk(capacity=1 << 20)
+    core, _ = open_journal(disk, "/d/raft", fresh=True)
+    core.run([Save(TERM_1, [])])
+    journal = ThreadJournal(core, asyncio.get_running_loop())
+    calls, before = Calls(), core.syncs
+    for number in range(1, 6):
+        journal.save(None, [entry(number)], calls.done(number))
+        await calls.wait(number)
+    assert core.syncs == before + 5
+    assert not disk.exists("/d/raft/spare.tmp")
+    journal.close()
