@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from kvnode.cli.cluster import Cluster
+from kvnode.cli.following import end_by_signal
 from kvnode.cli.forms import document
 from kvnode.cli.kv import Key
 from kvnode.cli.output import (
@@ -22,6 +23,10 @@ from kvnode.cli.output import (
     say,
 )
 from kvnode.client import Change, KvnodeClient, KVPair
+from kvnode.errors import NotNow
+
+_REPORTS_MAX = 20
+"""Distinct errors that ``changes`` prints during one outage."""
 
 
 def history(
@@ -94,21 +99,34 @@ def changes(
 ) -> None:
     """Print every change under a prefix as it happens, each once, in order, until Ctrl-C.
 
-    Goes on by itself after a disconnect, at any of the given addresses. With --output json one document
-    per line. Exit code 2 when --since is compacted.
+    After a disconnect it resumes at any of the given addresses, and reports the outage on stderr. With
+    --output json it prints one document per line. Exits with 2 if --since is compacted.
 
     Examples: kvnode kv changes app/ · kvnode kv changes --initial -o json | jq .key
     """
+    reported: set[str] = set()
+
+    def report(error: NotNow | None) -> None:
+        """Print each distinct error once per outage, and the end of the outage."""
+        if error is None:
+            if reported:
+                say("kvnode: the change feed is connected")
+            reported.clear()
+        elif str(error) not in reported and len(reported) < _REPORTS_MAX:
+            reported.add(str(error))
+            say(f"kvnode: {error}; retrying")
 
     async def follow(client: KvnodeClient) -> None:
         number = 0
-        async with client.changes(prefix, since=since or None, initial=initial) as feed:
+        feed = client.changes(prefix, since=since or None, initial=initial, on_status=report)
+        async with feed:
             async for change in feed:
                 _show(change, output)
                 number += 1
                 if number == count:
                     return
 
+    end_by_signal()
     cluster.ask(follow)
 
 

@@ -1,9 +1,9 @@
 """Follows a change feed over all nodes of the cluster.
 
-A ``ChangeFeed`` keeps one thing, its ``position``: the id of the last event. Whenever a stream ends,
-breaks, falls silent or comes from a node that has lost its leader, it goes on at the next address from
-there. So it yields every change once, whatever happens to nodes and connections. It ends only with
-``Compacted``: it was disconnected for longer than changes are kept.
+The only state of a ``ChangeFeed`` is its ``position``, the id of the last event. Whenever a stream ends,
+breaks, falls silent or reports that its node has no leader, the feed resumes from that position at the next
+address. It therefore yields every change once, whatever happens to nodes and connections. It ends only with
+``Compacted``, after it was disconnected for longer than changes are retained.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from kvnode.client.failures import from_answer
 from kvnode.client.origin import is_success
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
 from kvnode.client.routes import route_url, shown
-from kvnode.errors import NotNow, PeerUnreachable, RemoteProtocolError
+from kvnode.errors import NoLeader, NotNow, PeerUnreachable, RemoteProtocolError
 
 if TYPE_CHECKING:  # it takes long to load
     import aiohttp
@@ -33,8 +33,6 @@ if TYPE_CHECKING:  # it takes long to load
 
 SILENCE_S: Final = 50.0
 """A node that says nothing for three heartbeats is gone."""
-_LEADERLESS_MAX: Final = 2
-"""After so many heartbeats without a leader, another node is asked: this one may be cut off."""
 _PAUSE_S: Final = 0.1
 _PAUSE_MAX_S: Final = 3.0
 
@@ -64,6 +62,7 @@ class ChangeFeed:
         connect_timeout_s: float,
         silence_s: float = SILENCE_S,
         server_name: str | None = None,
+        on_status: Callable[[NotNow | None], object] | None = None,
     ) -> None:
         """Remember where to begin; nothing is connected yet. See ``KvnodeClient.changes``.
 
@@ -81,6 +80,8 @@ class ChangeFeed:
         wanted = (("initial", initial), ("stale", stale))
         self._query = [(name, "") for name, is_wanted in wanted if is_wanted]
         self._silence_s = silence_s
+        self._on_status = on_status or (lambda _error: None)
+        self._backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         self._changes = self._run()
         self.position = "" if since is None else str(since)
         self.ready = False
@@ -124,22 +125,20 @@ class ChangeFeed:
     # -- the loop -----------------------------------------------------------------------------------
 
     async def _run(self) -> AsyncGenerator[Change, None]:
-        backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         connections = await self._connect()
         while True:
             base = connections.bases[self.reconnects % len(connections.bases)]
             try:
                 async with aclosing(self._follow(connections, base)) as changes:
                     async for change in changes:
-                        backoff.reset()
                         yield change
-            except NotNow:
-                pass  # every failure may be tried again: nothing changes by asking
+            except NotNow as error:
+                self._on_status(error)  # reading changes nothing, so every failure is retried
             self.reconnects += 1
-            await asyncio.sleep(backoff.next())
+            await asyncio.sleep(self._backoff.next())
 
     async def _follow(self, connections: Connections, base: URL) -> AsyncGenerator[Change, None]:
-        """Give out what one connection brings; return or raise ``NotNow`` when it ends."""
+        """Yield the changes of one connection, and raise ``NotNow`` with the reason when it ends."""
         import aiohttp
 
         from kvnode.client.connections import from_exception
@@ -154,16 +153,14 @@ class ChangeFeed:
                     body = await response.read()
                     raise from_answer(response.url, response.status, response.headers, body)
                 parser = EventParser()
-                leaderless = 0
                 async for data in response.content.iter_any():
                     for event in parser.feed(data):
                         change = self._take(event)
                         if change is not None:
                             yield change
-                        lost = event.comment.startswith("no leader")
-                        leaderless = leaderless + 1 if lost else 0
-                    if leaderless >= _LEADERLESS_MAX:
-                        return
+                        elif event.comment.startswith("no leader"):
+                            raise NoLeader(f"{shown(base)}: the node is cut off from the leader")
+                raise PeerUnreachable(f"{shown(base)}: the node closed the change feed")
         except (aiohttp.ClientError, TimeoutError) as error:
             failure = from_exception(error, shown(base))
             if isinstance(failure, RemoteProtocolError):
@@ -171,7 +168,7 @@ class ChangeFeed:
             raise failure from error
 
     def _take(self, event: Event) -> Change | None:
-        """Note where we are; return the change, if it is one."""
+        """Advance the position, and return the event's change if it has one."""
         change = None
         if event.name in {"set", "delete"}:
             change = parse_change(event.id, event.data)
@@ -179,6 +176,10 @@ class ChangeFeed:
             change = parse_entry(event.data)
         elif event.name == "compacted":
             raise parse_compacted(event.data)
-        self.ready |= event.name == "ready"
+        elif event.name == "ready":
+            self.ready = True
+            self._on_status(None)
+        if change is not None or event.comment == "up to date":
+            self._backoff.reset()
         self.position = event.id or self.position
         return change

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64decode
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 from urllib.parse import unquote_to_bytes
 
@@ -20,6 +21,7 @@ from kvnode.client.routes import (
     named,
     raw_value,
 )
+from kvnode.errors import NotNow
 
 if TYPE_CHECKING:  # with aiohttp
     from kvnode.client.feed import ChangeFeed
@@ -140,6 +142,7 @@ class Keys:
         since: str | int | None = None,
         initial: bool = False,
         stale: bool = False,
+        on_status: Callable[[NotNow | None], object] | None = None,
     ) -> ChangeFeed:
         """Follow every change under a prefix: each once, in order, over all addresses, for ever.
 
@@ -153,6 +156,8 @@ class Keys:
             initial: First give out what there is (``Change.by`` is ``initial``). If that breaks off it
                 begins again, so that keys may come twice before ``feed.ready``. Not with ``since``.
             stale: Begin at a node's own state, also without a leader.
+            on_status: Called with the error whenever a connection fails and is retried, and with None
+                whenever a connection has caught up.
 
         Raises (while iterating): ``Compacted``, ``BadRequest``. Anything else is tried again.
         """
@@ -170,6 +175,7 @@ class Keys:
             stale=stale,
             connect_timeout_s=requester.connect_timeout_s,
             server_name=requester.server_name,
+            on_status=on_status,
         )
 
     async def page(

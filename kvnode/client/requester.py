@@ -172,6 +172,7 @@ class Requester:
         unreachable = 0
         doubtful = False
         refusal = ""
+        first_query, started = query, loop.time()
         while True:
             number = self._preferred
             url = route_url(self.bases[number], path, query)
@@ -183,21 +184,18 @@ class Requester:
                 reply = await self._once(request, left_s)
                 answered = is_success(reply.status, reply.headers)
                 if answered or (missing_is_an_answer and is_nothing_there(*reply)):
+                    if reply.headers.get("X-Consul-KnownLeader") == "false":
+                        self._move_on(number)  # the node may be cut off from the others
                     return reply
                 raise _failure(url, reply, may_be_done=doubtful and not safe)
             except AnswerLost:
                 raise
             except NotNow as error:
-                if self._preferred == number:  # else another request has moved on already
-                    self._preferred = (number + 1) % len(self.bases)
+                self._move_on(number)
                 unreachable += isinstance(error, PeerUnreachable)
                 if safe:
                     error.took_effect = "no"
-                if isinstance(error, Timeout):
-                    if refusal:  # an answer says more than that there was none
-                        error.args = (f"{error}; before that, {refusal}",)
-                elif not (refusal and isinstance(error, PeerUnreachable)):
-                    refusal = str(error)
+                refusal = _carry_reason(error, refusal)
                 if not self._patient and unreachable >= len(self.bases):
                     raise
                 pause_s = backoff.next()
@@ -212,6 +210,12 @@ class Requester:
                 await asyncio.sleep(pause_s)
                 if loop.time() >= deadline:  # late: aiohttp would take nothing left for no limit
                     raise
+                query = _shorten_wait(first_query, wait_s, loop.time() - started)
+
+    def _move_on(self, number: int) -> None:
+        """Prefer the address after this one, unless another request has moved on already."""
+        if self._preferred == number:
+            self._preferred = (number + 1) % len(self.bases)
 
     async def _knows_keys(self, deadline: float) -> bool:
         """Whether the servers execute a write with an ``Idempotency-Key`` once, as kvnodes do."""
@@ -245,6 +249,31 @@ class Requester:
         elif reply.status < 400:  # else it may be a proxy's own answer
             self._is_kvnode = False
         return reply
+
+
+def _carry_reason(error: NotNow, earlier: str) -> str:
+    """Return the most informative failure so far, and append it to a timeout's message."""
+    if isinstance(error, Timeout):
+        if earlier:
+            error.args = (f"{error}; before that, {earlier}",)
+        return earlier
+    return earlier if earlier and isinstance(error, PeerUnreachable) else str(error)
+
+
+def _shorten_wait(
+    query: Sequence[tuple[str, str]], wait_s: float, elapsed_s: float
+) -> Sequence[tuple[str, str]]:
+    """Return the parameters for retrying a blocking query: a second full wait would outlast the deadline.
+
+    ``wait_s`` applies if the query has no ``wait`` in milliseconds. Other queries are returned unchanged.
+    """
+    parameters = dict(query)
+    given_ms = parameters.get("wait", "").removesuffix("ms")
+    wait_ms = int(given_ms) if given_ms.isdecimal() else round(wait_s * 1000)
+    if "index" not in parameters or not wait_ms:
+        return query
+    others = [(name, value) for name, value in query if name != "wait"]
+    return [*others, ("wait", f"{max(1, wait_ms - round(elapsed_s * 1000))}ms")]
 
 
 def _failure(url: URL, reply: Reply, *, may_be_done: bool) -> KvnodeError:

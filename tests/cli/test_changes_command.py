@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import json
+import signal
+import subprocess
+import sys
 
 import pytest
 
 from tests.cli.conftest import Run
+from tests.ports import free_ports
 
 
 @pytest.mark.slow
@@ -80,3 +84,26 @@ def test_the_state_can_come_first(run: Run) -> None:
 def test_a_compacted_point_is_exit_code_2(run: Run) -> None:
     ahead = run("kv", "changes", "--since", "99999999")
     assert ahead.exit_code == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 0)])
+def test_changes_reports_an_unreachable_node_and_exits_on_a_signal(number: int, code: int) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    # A shell starts background jobs with SIGINT ignored, and the child would inherit that.
+    program = (
+        "import signal; signal.signal(signal.SIGINT, signal.default_int_handler); "
+        "from kvnode.cli.main import main; main()"
+    )
+    command = [sys.executable, "-c", program, "kv", "changes", "--http-addr", address]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stderr is not None
+            line = process.stderr.readline()
+            assert address in line
+            assert line.endswith("; retrying\n")
+            process.send_signal(number)
+            assert process.wait(20) == code
+            assert not process.stderr.read().strip()
+        finally:
+            process.kill()

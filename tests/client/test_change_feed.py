@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from kvnode.client import ChangeFeed, KvnodeClient
 from kvnode.client.events import Event, EventParser
-from kvnode.errors import BadRequest, Compacted, RemoteProtocolError
+from kvnode.errors import BadRequest, Compacted, NoLeader, RemoteProtocolError
 
 Script = Callable[[web.Request, web.StreamResponse], Awaitable[None]]
 
@@ -163,10 +163,19 @@ async def test_a_silent_node_is_left() -> None:
 async def test_a_node_that_has_lost_its_leader_is_left() -> None:
     """It may be cut off alone, and would tell nothing for as long as that lasts."""
     lost = b": no leader: there may be more\nid: 5\n\n"
-    one = Node(telling(change("5"), lost, lost, then="silence"))
+    one = Node(telling(change("5"), lost, then="silence"))
     two = Node(telling(change("6"), then="silence"))
     async with serving(one, two) as client, client.changes(since=4) as feed:
         assert await take(feed, 2) == ["5", "6"]
+
+
+async def test_failures_and_recovery_are_reported() -> None:
+    ready = b"event: ready\nid: 4\ndata: {}\n\n"
+    node = Node(refusing(500, "No cluster leader"), telling(ready, change("5"), then="silence"))
+    seen: list[object] = []
+    async with serving(node) as client, client.changes(on_status=seen.append) as feed:
+        assert await take(feed, 1) == ["5"]
+    assert [type(status) for status in seen] == [NoLeader, type(None)]
 
 
 async def test_refusals_that_pass_are_tried_again() -> None:

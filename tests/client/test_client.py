@@ -441,3 +441,22 @@ def test_loading_the_http_client_does_not_hold_up_the_event_loop(
     command = [sys.executable, "-c", IMPORTER, address, auth_method]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"
+
+
+async def test_stale_read_without_a_leader_moves_later_requests_to_the_next_address() -> None:
+    cut_off, first = answering(web.Response(text=PAIR, headers={"X-Consul-KnownLeader": "false"}))
+    healthy, second = answering(web.Response(text=PAIR, headers={"X-Consul-KnownLeader": "true"}))
+    async with serving(cut_off) as one, serving(healthy) as two, KvnodeClient([one, two]) as client:
+        found = [await client.read("a", consistency="stale") for _ in range(3)]
+    assert [answer.known_leader for answer in found] == [False, True, True]
+    assert (len(first), len(second)) == (1, 2)
+
+
+async def test_retried_blocking_query_waits_only_for_the_remaining_time() -> None:
+    failure = web.Response(status=500, text="No cluster leader")
+    handler, seen = answering(failure, web.Response(text=PAIR))
+    async with serving(handler) as address, KvnodeClient(address) as client:
+        await client.read("a", index=3, wait_s=60)
+    first, second = (int(request.query["wait"].removesuffix("ms")) for request in seen)
+    assert 0 < second < first == 60_000
+    assert seen[1].query["index"] == "3"
