@@ -480,7 +480,9 @@ def _lease_clock() -> Callable[[], float]:
     return time.monotonic
 
 
-_WARNINGS: Final = frozenset({"disk_stalled", "loop_stalled", "lost_quorum", "no_leader"})
+_WARNINGS: Final = frozenset(
+    {"disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "no_leader"}
+)
 
 
 def _trace(event: str, fields: dict[str, Any]) -> None:

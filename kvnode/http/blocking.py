@@ -8,6 +8,10 @@ Thousands may wake at one change. They stand in a queue, and a turn of the loop 
 few milliseconds, so that heartbeats, probes and other requests go between (RC-69). Whoever is answered in
 one turn shares one read of the replica: leadership is confirmed again before every evaluation without a
 round for each, and an answer is as new as its own turn, however many changes came since the first one.
+
+No change wakes a query on an isolated node (``replica.isolation``), so isolation itself does. A linearizable
+query then repeats its read, which fails unless a leader is back in time, as in Consul. A stale query returns
+the current state, with headers that show its age.
 """
 
 from __future__ import annotations
@@ -88,6 +92,7 @@ class Blocking:
         """Who waits for a read that is under way, in order."""
         self._share = Share(turn_s, self._loop)
         self._closing = False
+        replica.isolation.subscribe(self._isolated)
 
     def start(self, options: Options, watch: Watch, done: Done[ReadView]) -> Parked:
         """Look for news, and wait for it.
@@ -178,12 +183,15 @@ class Blocking:
     def _unpark(self, parked: Parked) -> None:
         if parked.deadline is not None:
             parked.deadline.cancel()
-        if parked.watcher is not None:
-            parked.watch.watches(self._replica).cancel(parked.watcher)
-            parked.watcher = None
+        self._unwatch(parked)
         if parked in self._parked:
             del self._parked[parked]
             self._gate.unpark()
+
+    def _unwatch(self, parked: Parked) -> None:
+        if parked.watcher is not None:
+            parked.watch.watches(self._replica).cancel(parked.watcher)
+            parked.watcher = None
 
     # -- waking -----------------------------------------------------------------------------------
 
@@ -198,6 +206,13 @@ class Blocking:
             self._park(parked)  # the client is ahead of us: it waits on, until its time-out
         except Overloaded as error:
             self._answer(parked, None, error)
+
+    def _isolated(self) -> None:
+        """Evaluate every parked query again, so that its client learns of the outage."""
+        for parked in list(self._parked):
+            parked.final |= parked.options.consistency is Consistency.STALE
+            self._unwatch(parked)
+            self._look_later(parked)
 
     def _expire(self, parked: Parked) -> None:
         """Its time is over: answer with what there is."""

@@ -13,6 +13,8 @@ class LeaderContact:
         self._scheduler = scheduler
         self._heard_at = scheduler.time()
         self._lost_at: float | None = self._heard_at
+        self.stalled_ms = 0
+        """For how long this follower has failed to store the leader's entries; 0 while it keeps up."""
 
     def heard(self) -> None:
         """The current leader spoke."""

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
+from kvnode.replica.isolation import Isolation
 from kvnode.replica.watches import Watches
 from kvnode.store.commands import Command
 from kvnode.store.control import AutopilotConfiguration
@@ -199,6 +200,8 @@ class ReplicaFacade(Protocol):
     """The same for the registry, by the names of its indexes (``store.registry.touch``)."""
     event_watches: Watches
     """The same for events; watch the empty prefix."""
+    isolation: Isolation
+    """Reports when the watches stop firing because new entries no longer reach this node."""
 
     def write(self, command: Command, done: Done[Result]) -> None:
         """Replicate one command, from any node.

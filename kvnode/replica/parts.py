@@ -46,6 +46,7 @@ from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import Sessions
 from kvnode.replica.contact import LeaderContact
 from kvnode.replica.facade import Consistency, Status
+from kvnode.replica.isolation import Isolation
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.listener import Listener
 from kvnode.replica.membership.addresses import AddressBook
@@ -162,6 +163,7 @@ class Parts(Node):
             "completion_failed", {"error": repr(error)}
         )
         self.contact = LeaderContact(scheduler)
+        self.isolation = Isolation()
         self.outage = OutageReport(self, self.contact)
         self.lease = LeaderLease(self, lease_clock or scheduler.time)
         self.restorer = Restorer(self, engines)

@@ -16,6 +16,7 @@ from kvnode.ports import LogBase
 from kvnode.raft import Ready
 from kvnode.raft.messages import InstallSnapshot, Message
 from kvnode.raft.types import Entry
+from kvnode.replica.isolation import LEADERLESS_MS
 from kvnode.replica.parts import Parts
 
 SWEEP_TICKS = 5
@@ -63,6 +64,7 @@ class Replica(Parts):
         self.dispatcher.propose_stragglers()
         self.leader_clock.tick()
         self.history.look()
+        self.handover.slow_disk.tick()
         if self._ticks % SWEEP_TICKS == 0:
             has_leader = self.raft.leader_id is not None
             self.pending.sweep(now, self.raft.log.commit_index, has_leader=has_leader)
@@ -71,8 +73,10 @@ class Replica(Parts):
             self.deletions.measure(now)
             self.peers.look(now)
             self.lag.learn_start()
-            self.lag.tick(SWEEP_TICKS)
-            self._watch_disk(now)
+            stalled_s = now - self._saves[0] if self._saves else 0.0
+            self.lag.tick(SWEEP_TICKS, stalled_s)
+            self._watch_disk(stalled_s)
+            self._watch_isolation(stalled_s)
             if self.cluster_id:
                 self.outage.look()
                 self.upgrade.run()
@@ -95,16 +99,23 @@ class Replica(Parts):
         if stalled > self.settings.election_ticks * self.settings.tick_s / 2:
             self.trace("loop_stalled", {"seconds": round(stalled, 3)})
 
-    def _watch_disk(self, now: float) -> None:
-        """A leader whose disk hangs would go on to lead, and answer nobody: hand over (RC-69)."""
-        stalled = now - self._saves[0] if self._saves else 0.0
+    def _watch_disk(self, stalled_s: float) -> None:
+        """Transfer leadership if the disk hangs: the node would keep leading but serve no write (RC-69)."""
         if (
-            stalled > self.settings.disk_stall_s
+            stalled_s > self.settings.disk_stall_s
             and self.is_leader
             and not self.raft.is_transferring
         ):
-            self.trace("disk_stalled", {"seconds": round(stalled, 3), "term": self.raft.term})
+            self.trace("disk_stalled", {"seconds": round(stalled_s, 3), "term": self.raft.term})
             self.leadership.transfer_here(None, lambda _value, _error: None)
+
+    def _watch_isolation(self, stalled_s: float) -> None:
+        """Notify long waits and stale reads when new entries no longer reach this node's store."""
+        hung_s = stalled_s if stalled_s > self.settings.disk_stall_s else 0.0
+        # A leader's data is never behind an acknowledged write.
+        behind_s = 0.0 if self.is_leader else max(hung_s, self.lag.own_stuck_s)
+        self.contact.stalled_ms = int(behind_s * 1000)
+        self.isolation.update(behind_s > 0 or self.contact.lost_ms() >= LEADERLESS_MS)
 
     # -- the turn -----------------------------------------------------------------------------------
 

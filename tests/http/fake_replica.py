@@ -24,6 +24,7 @@ from kvnode.replica.facade import (
     Status,
     UpgradeStatus,
 )
+from kvnode.replica.isolation import Isolation
 from kvnode.replica.watches import Watches
 from kvnode.store.changes import EventFired, KeyChange, RegistryChange, SessionChange, TtlChange
 from kvnode.store.commands import Command
@@ -68,6 +69,7 @@ class FakeReplica:
         self.watches = Watches(100_000, 0)
         self.store.listeners[KeyChange] = self.watches.changed
         self.session_watches = Watches(100_000, 0)
+        self.isolation = Isolation()
         self.event_watches = Watches(100_000, 0)
         self.store.listeners[EventFired] = lambda index: self.event_watches.changed(
             index, b"", True

@@ -7,13 +7,14 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from kvnode.errors import NoLeader
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.http.blocking import Blocking
 from kvnode.http.gate import Gate
 from kvnode.http.lists import Lists
 from kvnode.http.operations import KEYS, Watch
 from kvnode.http.query import NO_OPTIONS
-from kvnode.replica.facade import Consistency
+from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.watches import Watches
 from kvnode.store.changes import KeyChange
 from kvnode.store.kv import KvSet
@@ -224,3 +225,32 @@ async def test_a_turn_answers_a_few_and_the_first_come_first(fake):
     assert len({at for _, at, _ in answered}) == 20
     assert answered[0][2] == newer
     assert answered[-1][2] > newer, "an answer is as new as its own turn"
+
+
+async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(server, fake):
+    index = await put(fake, b"a", b"1")
+    (default,) = await park(server, index)
+    fake.read_error = NoLeader("No cluster leader")
+    fake.isolation.update(True)
+    assert (await read_answer(default[0])).status == 500
+
+    fake.read_error = None
+    fake.isolation.update(False)
+    (stale,) = await park(server, index, path="a?stale&")
+    fake.stale_view = ReadView(False, 3000)
+    fake.isolation.update(True)
+    assert b"X-Consul-KnownLeader: false" in await stale[0].readuntil(b"\r\n\r\n")
+    assert server.gate.parked == fake.watches.count == 0
+    await close([default, stale])
+
+
+async def test_query_keeps_waiting_if_a_leader_returns_in_time(server, fake):
+    index = await put(fake, b"a", b"1")
+    streams = await park(server, index)
+    fake.isolation.update(True)
+    assert fake.watches.count == 0
+    await until(lambda: fake.watches.count == 1)
+    await put(fake, b"a", b"2")
+    assert (await read_answer(streams[0][0])).json[0]["Value"] == "Mg=="
+    assert server.gate.parked == fake.watches.count == 0
+    await close(streams)

@@ -303,6 +303,19 @@ async def test_a_heartbeat_says_when_nobody_leads(start: Start) -> None:
     raise AssertionError("the stream ended without a word of it")
 
 
+async def test_isolation_is_reported_without_waiting_for_the_heartbeat(start: Start) -> None:
+    node = await start(feed_heartbeat_s=3600.0)
+    index = apply(node, KvSet(b"a", b""))
+    current = await feed(node, "/v1/watch/")
+    await current.until("ready")
+    ahead = await feed(node, "/v1/watch/?stale", f"{index + 5}.1")
+    await ahead.until("start")
+    node.replica.isolation.update(True)
+    beats = await current.take(1) + await ahead.take(1)
+    assert [beat.comment for beat in beats] == ["no leader: there may be more"] * 2
+    assert [beat.id for beat in beats] == [str(index), ""]
+
+
 async def test_a_reader_that_the_window_has_overtaken_is_told_so_and_cut(node: Node) -> None:
     apply(node, KvSet(b"a", b"0"))
     since = node.replica.store.applied_index

@@ -19,6 +19,8 @@ What is told
 on from there neither loses nor doubles one. The last one has the plain index. A heartbeat is a comment with
 an id: it moves the position on while nothing happens under the prefix, so that a quiet reader is not
 overtaken by the window. It is confirmed: everything that was acknowledged anywhere before has been told.
+When the node becomes isolated (``replica.isolation``), every feed gets a ``no leader`` heartbeat immediately,
+and further ones at short intervals, so that its client can move to another node.
 """
 
 from __future__ import annotations
@@ -75,6 +77,9 @@ _TURN_S: Final = 0.002
 """For so long in a turn feeds may begin to read; the last one may need twice as long again."""
 _CONFIRM_S: Final = 1.0
 """Heartbeats within so long share one confirmation."""
+_ISOLATED_HEARTBEAT_S: Final = 2.0
+"""The heartbeat interval of an isolated node."""
+_NO_LEADER: Final = b"no leader: there may be more"
 _ID: Final = re.compile(r"([0-9]{1,20})(?:\.([0-9]{1,9}))?", re.ASCII)
 _INDEX_MAX: Final = (1 << 64) - 1
 
@@ -125,6 +130,9 @@ class Feeds:
         self._share = Share(_TURN_S)
         self._confirming: asyncio.Future[bool] | None = None
         self._confirmed_s = float("-inf")
+        self.parked: dict[Callable[[bool], None], None] = {}
+        """The wake-up callbacks of the feeds that wait for a change; the argument requests a heartbeat."""
+        replica.isolation.subscribe(self._isolated)
 
     def routes(self) -> tuple[Route, ...]:
         """Declare it."""
@@ -192,8 +200,22 @@ class Feeds:
                 woken.set_result(beat)
         self._resume_soon()
 
+    @property
+    def heartbeat_s(self) -> float:
+        """Seconds until a quiet feed's next heartbeat."""
+        usual_s = self.settings.feed_heartbeat_s
+        return (
+            min(usual_s, _ISOLATED_HEARTBEAT_S) if self.replica.isolation.is_isolated else usual_s
+        )
+
+    def _isolated(self) -> None:
+        for wake in self.parked:
+            wake(True)
+
     async def confirm(self) -> bool:
-        """Wait until this node has applied everything acknowledged before; False: it has no leader."""
+        """Wait until this node has applied all acknowledged writes. Return False if it cannot."""
+        if self.replica.isolation.is_isolated:
+            return False
         loop = asyncio.get_running_loop()
         if self._confirming is None:
             if loop.time() - self._confirmed_s < _CONFIRM_S:
@@ -308,6 +330,8 @@ class _Feed:
         while True:
             part = self._read()
             if part is None:
+                if beat == _NO_LEADER:
+                    yield b": %b\n\n" % beat  # without an id: the reader is ahead of this node
                 beat = await self._park()
                 continue
             data = b"".join(self._events(part))
@@ -432,10 +456,12 @@ class _Feed:
             feeds.resume(woken, beat)
 
         watcher = watches.watch(self._prefix, is_prefix=True, callback=lambda _index: wake(False))
-        timer = loop.call_later(feeds.settings.feed_heartbeat_s, wake, True)
+        timer = loop.call_later(feeds.heartbeat_s, wake, True)
+        feeds.parked[wake] = None
         try:
             beat = await woken
         finally:
+            del feeds.parked[wake]
             timer.cancel()
             watches.cancel(watcher)
         if not beat:
@@ -443,7 +469,7 @@ class _Feed:
             return b""
         is_confirmed = await feeds.confirm()
         await feeds.wait_for_turn()  # all that waited for the confirmation come at once
-        return b"up to date" if is_confirmed else b"no leader: there may be more"
+        return b"up to date" if is_confirmed else _NO_LEADER
 
 
 def _change_event(change: Change) -> bytes:

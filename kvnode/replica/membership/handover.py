@@ -1,7 +1,7 @@
-"""A leader whose volume is nearly full hands over to a voter that has room, so that writes go on (RC-70).
+"""Transfers leadership away from a leader whose volume is nearly full (RC-70) or whose disk is slow (RC-69).
 
-Each voter knows its own volume only, so the leader asks them. Where nobody has room it goes on to lead, and
-refuses writes that add data.
+Each voter knows only its own volume, so the leader asks the candidates for free space first. If none has
+any, it remains the leader, and rejects writes that add data while its own volume is nearly full.
 """
 
 from __future__ import annotations
@@ -14,56 +14,75 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
+from kvnode.replica.membership.slow_disk import SlowDiskDetector
 from kvnode.replica.node import Node
 from kvnode.replica.requests.service import LEVELS
 
 ASK_S: Final = 2.0
-"""Between two rounds of questions, and before the first one: where all volumes fill at the same rate, the
-others notice it in the meantime."""
+"""Seconds between two rounds of requests, and before the first one. If all volumes fill at the same rate, the
+other voters notice it in the meantime."""
+COOLDOWN_S: Final = 60.0
+COOLDOWN_MAX_S: Final = 3600.0
+"""After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to
+this limit. Leadership therefore settles even if the slowness follows the leader, as it can under load."""
 
 
 class Handover:
-    """Looks at every sweep whether this node leads without room for data."""
+    """Checks at every sweep whether another voter should lead."""
 
     def __init__(self, node: Node, book: AddressBook, leadership: Leadership) -> None:
-        """There is room."""
         self._node = node
         self._book = book
         self._leadership = leadership
+        self.slow_disk = SlowDiskDetector(node)
         self._ask_at: float | None = None
+        self._cooldown_s = COOLDOWN_S
+        self._cooldown_until = float("-inf")
 
-    @property
-    def _is_due(self) -> bool:
-        node = self._node
-        return bool(node.write_refusal) and node.is_leader and not node.raft.is_transferring
+    def _candidates(self) -> frozenset[NodeId]:
+        """Return the voters that should lead instead of this node, provided that they have free space."""
+        node, raft = self._node, self._node.raft
+        if not node.is_leader or raft.is_transferring:
+            return frozenset()
+        if node.write_refusal:
+            return raft.membership.voters - {raft.id}
+        if node.scheduler.time() < self._cooldown_until:
+            return frozenset()
+        return raft.membership.voters & self.slow_disk.faster_voters
 
     def run(self, now: float) -> None:
-        """Ask the other voters, when it is time."""
-        if not self._is_due:
+        """Ask the candidates for free space, if there are any and a round is due."""
+        candidates = self._candidates()
+        if not candidates:
             self._ask_at = None
         elif self._ask_at is None:
             self._ask_at = now + ASK_S
         elif now >= self._ask_at:
             self._ask_at = now + ASK_S
-            raft = self._node.raft
-            for voter in sorted((raft.membership.voters & raft.reachable()) - {raft.id}):
+            for voter in sorted(candidates & self._node.raft.reachable()):
                 hello = self._book.hello_of(voter)
                 if hello is not None and hello.level >= LEVELS["has_room"]:
                     answered = partial(self._answered, voter)
                     self._node.transport.request(voter, "has_room", None, ASK_S, answered)
 
     def _answered(self, voter: NodeId, has_room: Any, _error: KvnodeError | None) -> None:
-        """Hand over to the first that has room, and everything that is committed."""
+        """Transfer leadership to the first candidate that has free space and all committed entries."""
         node, raft = self._node, self._node.raft
         if (
-            has_room is True
-            and self._is_due
-            and voter in raft.membership.voters
-            and raft.match_index(voter) >= raft.log.commit_index
+            has_room is not True
+            or voter not in self._candidates()
+            or raft.match_index(voter) < raft.log.commit_index
         ):
-            node.trace("volume_handed_over", {"term": raft.term, "to": voter})
-            self._leadership.transfer_here(voter, lambda _leader, _error: None)
+            return
+        fields = {"term": raft.term, "to": voter}
+        if node.write_refusal:
+            node.trace("volume_handed_over", fields)
+        else:
+            node.trace("disk_slow", {**fields, "seconds": round(self.slow_disk.sync_s, 3)})
+            self._cooldown_until = node.scheduler.time() + self._cooldown_s
+            self._cooldown_s = min(2 * self._cooldown_s, COOLDOWN_MAX_S)
+        self._leadership.transfer_here(voter, lambda _leader, _error: None)
 
     def serve_has_room(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """The leader asks whether this node would take writes that add data."""
+        """Tell the leader whether this node would accept writes that add data."""
         done(not self._node.write_refusal, None)

@@ -1,9 +1,9 @@
-"""Whether a node that is behind the leader catches up: this one, and for a leader each of its members.
+"""Detects nodes that lag behind the leader and do not catch up: this one, and on a leader each member.
 
-A node is behind when it does not know as committed what was committed at the last look, and it gains when
-less is missing than then. Only who is behind and did not gain in several looks in a row counts as *stuck*,
-until it has caught up. Looks are counted in this node's own ticks, so that a pause or a jump of the clock is
-none. A majority holds whatever is committed: however busy a cluster is, its majority is never stuck.
+A node is behind if it has not synced the entries that were committed at the previous check, and it gains if
+fewer are missing than then. It is *stuck* after several consecutive checks without a gain, until it has
+caught up. Checks are counted in this node's ticks, so a pause or a clock jump does not count. A quorum holds
+every committed entry, so a quorum is never stuck, however busy the cluster is.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from kvnode.replica.node import Node
 LOOK_S: Final = 3.0
 LOOKS: Final = 4
 """So many without a gain."""
+DISK_HUNG_S: Final = LOOKS * LOOK_S
+"""A node is not ready while a write to its log has been pending for this long."""
 
 
 class Lag:
@@ -81,6 +83,7 @@ class LagMonitor:
         self._members: dict[NodeId, Lag] = {}
         self._ticks = 0
         """Since the last look."""
+        self._stalled_s = 0.0
 
     def learn_start(self) -> None:
         """Once, after the start: how far is the cluster? Ready means that we got there."""
@@ -95,9 +98,10 @@ class LagMonitor:
 
         self._read(Consistency.CONSISTENT, known)
 
-    def tick(self, ticks: int) -> None:
-        """So many ticks have passed: look, when it is time."""
+    def tick(self, ticks: int, stalled_s: float) -> None:
+        """Advance by ``ticks`` and check if due. ``stalled_s`` is the oldest pending log write's age."""
         node = self._node
+        self._stalled_s = stalled_s
         self._ticks += ticks
         if self._ticks * node.settings.tick_s < LOOK_S:
             return
@@ -116,7 +120,9 @@ class LagMonitor:
         node = self._node
         if not node.stopped and not node.is_leader:
             known = index if type(index) is int else None
-            if self._own.look(node.raft.log.commit_index, known):
+            log = node.raft.log
+            # The commit index alone also advances over entries that the disk has not taken.
+            if self._own.look(min(log.commit_index, log.stable_index), known):
                 self._tell(node.raft.id, self._own)
 
     def _look_at_members(self) -> None:
@@ -141,8 +147,15 @@ class LagMonitor:
         return lag.stuck_s if lag is not None else 0.0
 
     @property
+    def own_stuck_s(self) -> float:
+        """For how long this node has been behind without a gain; 0 unless it is stuck."""
+        return self._own.stuck_s
+
+    @property
     def problem(self) -> str:
-        """Why this node should not be asked, in a sentence; empty: it keeps up."""
+        """Why this node should not receive requests; empty while it keeps up."""
+        if self._stalled_s >= DISK_HUNG_S:
+            return f"the disk has not completed a write to the log for {self._stalled_s:.0f} s"
         own = self._own
         if not own.is_stuck:
             return ""

@@ -125,8 +125,12 @@ class Intake:
         return view if node.store.applied_index >= node.raft.log.commit_index else None
 
     def _stale_view(self) -> ReadView:
-        node = self._node
-        return ReadView(node.raft.leader_id is not None, self._contact.age_ms(node.is_leader))
+        """Describe the age of this node's data. Heartbeats do not count while entries cannot be stored."""
+        node, contact = self._node, self._contact
+        age_ms = contact.age_ms(node.is_leader)
+        if contact.stalled_ms:
+            return ReadView(False, max(age_ms, contact.stalled_ms))
+        return ReadView(node.raft.leader_id is not None, age_ms)
 
     def serve_read_index(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         """A follower forwards reads: answer with the read index."""

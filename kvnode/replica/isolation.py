@@ -1,0 +1,33 @@
+"""Tells long waits that this node no longer receives the cluster's changes.
+
+A blocking query or a change feed is woken by applied entries. On a node that is partitioned from the leader,
+or whose disk hangs, no entry is applied, so the client would take the outage for a quiet cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+LEADERLESS_MS: Final = 2000
+"""A node counts as isolated once it has known no leader for this long. An ordinary election is shorter."""
+
+
+class Isolation:
+    """Whether this node is cut off from new entries, with a notification when that begins."""
+
+    def __init__(self) -> None:
+        self.is_isolated = False
+        self._listeners: list[Callable[[], None]] = []
+
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` once at the start of each period of isolation, for the life of the node."""
+        self._listeners.append(listener)
+
+    def update(self, is_isolated: bool) -> None:
+        """Record the current state, and notify the listeners if isolation has just begun."""
+        has_begun = is_isolated and not self.is_isolated
+        self.is_isolated = is_isolated
+        if has_begun:
+            for listener in self._listeners:
+                listener()
