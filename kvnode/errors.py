@@ -275,6 +275,14 @@ class Removed(MustStop):
         self.served = served
 
 
+class ClusterReplaced(MustStop):
+    """A cluster that was recovered from another node has replaced this server's cluster."""
+
+
+class RecoveryUnfinished(MustStop):
+    """``kvnode operator recover`` was interrupted on this data directory."""
+
+
 class InvariantBroken(MustStop):
     """Something that cannot happen did. Going on could destroy data (RC-75)."""
 

@@ -151,7 +151,7 @@ class IdentityRecord(NamedTuple):
     """The incarnation id: a uuid made with the data directory."""
     name: str
     cluster_id: str
-    """Empty until the node belongs to a cluster; then it never changes."""
+    """Empty until the node belongs to a cluster; then only disaster recovery changes it."""
     pledge: str
     """While bootstrapping: JSON of the cluster that this empty node has promised itself to, else
     empty. A promised node promises itself to no other (RC-55)."""
@@ -327,6 +327,8 @@ class TransportHandler(Protocol):
     def on_removed(self, cluster_id: str) -> None:
         """A member of this cluster says that it has removed this incarnation (RC-47): it is our own cluster,
         or any while we belong to none. Called again for every connection that is refused for it.
+
+        Also called when the cluster was recovered from ours and has replaced it (``kvnode.cluster_ids``).
         """
         ...
 

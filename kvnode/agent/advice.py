@@ -7,6 +7,7 @@ import os
 
 from kvnode.config import Config
 from kvnode.errors import (
+    ClusterReplaced,
     CorruptLog,
     DirectoryInUse,
     DirectoryTooNew,
@@ -14,6 +15,7 @@ from kvnode.errors import (
     DiskFull,
     ForeignDirectory,
     MustStop,
+    RecoveryUnfinished,
     Removed,
     VersionTooOld,
 )
@@ -59,6 +61,14 @@ def advice(error: MustStop, config: Config) -> str:
             )
         case ForeignDirectory():
             return "give the directory's own --node-name, or another --data-dir"
+        case ClusterReplaced():
+            return (
+                f"to join the recovered cluster, move the contents of {config.data_dir} elsewhere (in "
+                "Kubernetes: delete the pod's volume claim) and start the node again. They may hold writes "
+                "that the recovered cluster lacks: see docs/disaster-recovery.md"
+            )
+        case RecoveryUnfinished():
+            return f"run kvnode operator recover --data-dir {config.data_dir} again, then start the node"
         case Removed():
             return "nothing to do: started again, it sets its data aside and joins as a new member"
         case _:

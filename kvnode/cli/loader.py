@@ -29,6 +29,7 @@ _PARTS: Final = {
     "members": "operator:members",
     "operator": "operator:app",
     "operator autopilot": "autopilot:app",
+    "operator recover": "recover:recover",
     "operator upgrade": "upgrade:app",
     "render": "render:render",
     "snapshot": "snapshot:app",

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import FileSystem
-from kvnode.errors import CorruptLog, DirectoryTooNew, ForeignDirectory
+from kvnode.errors import CorruptLog, DirectoryTooNew, ForeignDirectory, RecoveryUnfinished
 from kvnode.levels import LEVEL, release_of
 from kvnode.ports import IdentityRecord, PeerBoot
 from kvnode.raft.types import NodeId
@@ -28,7 +28,9 @@ FORMAT = 1
 """Version of the data directory as a whole."""
 FORMAT_LEVELLED = 2
 """The same, of a higher feature level: version 0.1.0, which does not know of levels, refuses it."""
-LEVELS = {"FORMAT_LEVELLED": 1}
+FORMAT_RECOVERING = 3
+"""The format while a disaster recovery is unfinished, so that earlier versions reject the directory too."""
+LEVELS = {"FORMAT_LEVELLED": 1, "FORMAT_RECOVERING": 2}
 """See ``kvnode.levels``."""
 RUNS_KEPT = 16
 """Number of past starts that are stored: after more without contact, an old copy goes unnoticed."""
@@ -56,6 +58,8 @@ class Identity(NamedTuple):
     """The journal's directory was made: from then on it must be there."""
     set_aside: bool
     """The next start moves this incarnation's data away and begins as a new one (RC-51)."""
+    recovery_index: int = 0
+    """The log index that an unfinished disaster recovery jumps to; 0 if there is none."""
 
 
 class OpenedIdentity(NamedTuple):
@@ -93,10 +97,13 @@ def open_identity(
     Raises:
         ForeignDirectory: The directory is another node's, or of an unknown format or level.
         CorruptLog: The identity is damaged, or missing beside data (RC-50).
+        RecoveryUnfinished: A disaster recovery was interrupted.
     """
     path = f"{directory}/{IDENTITY_NAME}"
     aside = ""
     identity = _read(fs, path) if fs.exists(path) else None
+    if identity is not None and identity.recovery_index:
+        raise RecoveryUnfinished(f"the disaster recovery of {directory} was interrupted")
     if identity is not None and identity.set_aside:
         aside = f"{directory}/set-aside-{identity.record.node_id}"
         move_data(fs, directory, aside)
@@ -141,6 +148,8 @@ def _encode(identity: Identity) -> bytes:
         "log_made": identity.log_made,
         "set_aside": identity.set_aside,
     }
+    if identity.recovery_index:
+        content |= {"format": FORMAT_RECOVERING, "recovery_index": identity.recovery_index}
     if not identity.record.promise_ms:
         del content["promise_ms"]  # version 0.1.0 has none
     return (
@@ -168,13 +177,14 @@ def _read(fs: FileSystem, path: str) -> Identity:
         raise CorruptLog(damaged) from error
     if not isinstance(content, dict):
         raise CorruptLog(damaged)
-    if content.get("format") not in (FORMAT, FORMAT_LEVELLED):
+    if content.get("format") not in (FORMAT, FORMAT_LEVELLED, FORMAT_RECOVERING):
         raise ForeignDirectory(
-            f"{path}: data format {content.get('format')}; this version of kvnode reads {FORMAT} and "
-            f"{FORMAT_LEVELLED}. Start the version that wrote it"
+            f"{path}: data format {content.get('format')}; this version of kvnode reads {FORMAT} to "
+            f"{FORMAT_RECOVERING}. Start the version that wrote it"
         )
     level, promise_ms = content.get("level", 0), content.get("promise_ms", 0)
-    if type(level) is not int or type(promise_ms) is not int:
+    recovery_index = content.get("recovery_index", 0)
+    if any(type(number) is not int for number in (level, promise_ms, recovery_index)):
         raise CorruptLog(damaged)
     if level > LEVEL:
         raise DirectoryTooNew(
@@ -197,7 +207,7 @@ def _read(fs: FileSystem, path: str) -> Identity:
         level=level,
         promise_ms=promise_ms,
     )
-    return Identity(record, content["log_made"], content["set_aside"])
+    return Identity(record, content["log_made"], content["set_aside"], recovery_index)
 
 
 def _read_peers(rows: Any) -> tuple[PeerBoot, ...] | None:

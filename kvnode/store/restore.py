@@ -146,7 +146,8 @@ def read_note(get: Callable[[bytes], bytes | None], raw: bytes) -> Note | None:
         raise CorruptLog(f"the record {raw!r} of a restore is not readable") from error
 
 
-def _note(restore_id: str, number: int) -> bytes:
+def encode_note(restore_id: str, number: int) -> bytes:
+    """Encode the record of ``DONE_KEY`` or ``HEAD_KEY``."""
     return _NOTE.pack(_VERSION, restore_id.encode("ascii"), number)
 
 
@@ -179,7 +180,7 @@ def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
         return Result(False, index)
     if number == head.number:
         batch.overlay[PIECES + _NUMBER.pack(number)] = data
-        batch.overlay[HEAD_KEY] = _note(restore_id, number + 1)
+        batch.overlay[HEAD_KEY] = encode_note(restore_id, number + 1)
         batch.changes.append(StagingChange(False))
     return Result(True, index)
 
@@ -517,7 +518,7 @@ class Rebuild:
         index = self._index
         if self._catalog is not None:
             self._catalog.finish(index)
-        self._batches.put(DONE_KEY, _note(restore_id, index))
+        self._batches.put(DONE_KEY, encode_note(restore_id, index))
         self._batches.finish(
             Meta(
                 applied_index=log_index,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
+from kvnode.cluster_ids import is_successor
 from kvnode.levels import too_old
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
@@ -41,7 +42,7 @@ def judge(
     if theirs.node_id == ours.node_id:
         return _judge_own_id(ours, theirs, lane)
     if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
-        return Refusal.CLUSTER, f"cluster {theirs.cluster_id}, ours is {ours.cluster_id}"
+        return Refusal.CLUSTER, _other_cluster(ours, theirs)
     if removed:
         return Refusal.REMOVED, "this incarnation was removed from the cluster"
     if rolled_back:
@@ -55,6 +56,16 @@ def judge(
     if lane is not Lane.ASK and ours.cluster_id and ours.cluster_id == theirs.cluster_id:
         return _judge_levels(ours, theirs)
     return None
+
+
+def _other_cluster(ours: Hello, theirs: Hello) -> str:
+    """Explain the rejection. Versions before 0.3.0 do not recognize a recovered cluster, but log this."""
+    if is_successor(ours.cluster_id, theirs.cluster_id):
+        return (
+            f"the cluster of {theirs.name} was replaced by kvnode operator recover; to join the "
+            f"recovered cluster, restart {theirs.name} with an empty data directory"
+        )
+    return f"cluster {theirs.cluster_id}, ours is {ours.cluster_id}"
 
 
 def _judge_levels(ours: Hello, theirs: Hello) -> tuple[Refusal, str] | None:

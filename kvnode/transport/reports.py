@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import structlog
 
+from kvnode.cluster_ids import is_successor
 from kvnode.errors import RemoteProtocolError
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
@@ -88,6 +89,16 @@ class Reports:
         ordinary = refused.refusal in {Refusal.IDENTITY, Refusal.SELF}
         if not ordinary and self._may_log(f"refused by {expected or host}"):
             log.warning("refused_by_peer", peer=expected, reason=refused.text)
+
+    def other_cluster(self, host: str, theirs: str, ours: str) -> None:
+        """A node of another cluster listens where this node looked for a member of its own."""
+        # A recovered cluster expects to meet the nodes that it has replaced, and the advice is not for it.
+        if not is_successor(ours, theirs) and self._may_log(f"other cluster {theirs}"):
+            advice = (
+                "if this node's cluster was replaced by that one, move this node's data directory aside "
+                "and restart it (docs/disaster-recovery.md); otherwise check --retry-join"
+            )
+            log.warning("other_cluster_found", host=host, theirs=theirs, ours=ours, advice=advice)
 
     def protocol_violated(self, who: str, error: RemoteProtocolError) -> None:
         """The other end broke the protocol."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
 from kvnode.addresses import Address, parse_address
+from kvnode.cluster_ids import is_successor
 from kvnode.errors import (
     KvnodeError,
     LocalProtocolError,
@@ -414,14 +415,20 @@ class TcpTransport:
 
         The refusals "removed" and "rolled back" count only from this node's own cluster (without one: from
         any), and only where *we* dialled (RC-47): a node that just connects, or lacks the secret, cannot
-        make this one give up its data.
+        make this one give up its data. Any refusal from a cluster that was recovered from ours counts as
+        "removed".
         """
         self.reports.refused_by_peer(connection.host, connection.expected, refused)
         said_by = refused.cluster_id if connection.dialed and proven else ""
-        if not said_by or self._hello.cluster_id not in ("", said_by):
+        if not said_by:
+            return
+        ours = self._hello.cluster_id
+        is_replaced = is_successor(said_by, ours)
+        if not is_replaced and ours not in ("", said_by):
+            self.reports.other_cluster(connection.host, said_by, ours)
             return
         assert self.handler is not None, "started"
-        if refused.refusal is Refusal.REMOVED:
+        if is_replaced or refused.refusal is Refusal.REMOVED:
             self.handler.on_removed(said_by)
         elif refused.refusal is Refusal.ROLLED_BACK:
             self.handler.on_rolled_back()

@@ -26,18 +26,20 @@ class Ended(NamedTuple):
     stderr: str
 
 
-def run_example(command: str, environment: Mapping[str, str], folder: Path) -> Ended:
+def run_example(
+    command: str, environment: Mapping[str, str], folder: Path, typed: str = ""
+) -> Ended:
     """Run a command in a folder. Only kvnode alone, without pipes and the like, needs no process for that."""
     if command.startswith("kvnode ") and _FOR_A_SHELL.isdisjoint(command):
         words = shlex.split(command, comments=True)[1:]
         with pytest.MonkeyPatch.context() as patch:
             patch.chdir(folder)
-            done = CliRunner().invoke(app, words, env=environment)
+            done = CliRunner().invoke(app, words, env=environment, input=typed)
         return Ended(done.exit_code, done.stdout, done.stderr)
     path = f"{folder}:{Path(sys.executable).parent}:{os.environ['PATH']}"
     ran = subprocess.run(
         ["bash", "-e", "-c", command.replace("curl ", "curl -sS ")],
         env=os.environ | environment | {"PATH": path},
-        cwd=folder, capture_output=True, text=True, timeout=100, check=False,
+        cwd=folder, input=typed, capture_output=True, text=True, timeout=100, check=False,
     )  # fmt: skip
     return Ended(ran.returncode, ran.stdout, ran.stderr)

@@ -1,8 +1,9 @@
-"""How a node ends when the cluster has removed it (RC-47)."""
+"""How a node ends when the cluster has removed it (RC-47), or was replaced by a recovered one."""
 
 from __future__ import annotations
 
-from kvnode.errors import Removed
+from kvnode.cluster_ids import is_successor
+from kvnode.errors import ClusterReplaced, Removed
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.node import Node
@@ -27,6 +28,9 @@ class Removal:
         node = self._node
         if node.stopped or self.is_known:
             return
+        if is_successor(cluster_id, node.cluster_id):
+            self._replaced(cluster_id)
+            return
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return
         self.is_known = True
@@ -37,6 +41,22 @@ class Removal:
         node.state, node.reason = "removed", "the cluster removed this node"
         node.trace("removed_from_cluster", {"term": node.raft.term})
         node.identity.set_aside(node.if_durable(lambda: self._end(served)))
+
+    def _replaced(self, successor: str) -> None:
+        """Leave a cluster that a disaster recovery has replaced.
+
+        A server stops, because the old majority must not accept writes alongside the new cluster. It keeps
+        its data, which may be the only copy of the lost writes. A read replica sets its data aside and
+        rejoins immediately.
+        """
+        node = self._node
+        text = f"kvnode operator recover has replaced this node's cluster with {successor}"
+        node.trace("cluster_replaced", {"successor": successor})
+        if not node.settings.read_replica or node.raft.id in node.raft.membership.voters:
+            node.fail(ClusterReplaced(text))
+            return
+        self.is_known = True
+        node.identity.set_aside(node.if_durable(lambda: node.fail(Removed(text, served=False))))
 
     def _leave(self) -> None:
         """The node was about to stop, and goes on with that (``departure``)."""

@@ -1,0 +1,292 @@
+"""Turns the data directory of a stopped node into a new cluster with one voter.
+
+This is ``kvnode operator recover``, for a cluster whose majority is lost. It works in place, in these steps:
+
+1. The identity gets a new cluster ID and the index to jump to. From here on no node starts on the directory.
+2. The rest of the log is applied. The survivor cannot know which of those entries were acknowledged.
+3. The store jumps to the new index (``store.index_jump``).
+4. All sessions are destroyed. The lost entries may have moved locks, and a holder must learn that.
+5. The log is replaced by an empty one that starts at the store's index, with the new membership.
+6. The identity is marked as complete.
+
+Each step is atomic or can be repeated, so after a crash the command is simply run again.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvnode.agent.settings import fit_to_volume
+from kvnode.cluster_ids import new_successor_id
+from kvnode.config import Config
+from kvnode.disk.files import FileSystem, OsFileSystem
+from kvnode.disk.identity import IDENTITY_NAME, Identity, read_identity, write_identity
+from kvnode.disk.journal import Compact, JournalCore, Reset, Save, open_journal
+from kvnode.disk.lock import DirectoryLock
+from kvnode.disk.quarantine import check_mark
+from kvnode.disk.rocks import RocksEngineFactory
+from kvnode.disk.snapshots import FileSnapshotStore
+from kvnode.errors import BadRequest, KvnodeError
+from kvnode.ports import LogBase
+from kvnode.raft.types import Entry, EntryKind, HardState, Index, LogId, Member, Membership, Term
+from kvnode.replica.codec import decode
+from kvnode.replica.settings import ReplicaSettings
+from kvnode.replica.state.recovery import recover
+from kvnode.store.engine import EngineFactory
+from kvnode.store.index_jump import jump_to
+from kvnode.store.locks import SessionDestroy
+from kvnode.store.restore import Rebuild, RestoreDrop, RestoreFinish
+from kvnode.store.steps import finish
+from kvnode.store.store import Store
+from kvnode.transport.handshake import TEXT_LEN_MAX
+
+_SESSIONS_AT_ONCE: Final = 100
+
+
+class Findings(NamedTuple):
+    """What a survivor's data directory contains."""
+
+    name: str
+    cluster_id: str
+    is_read_replica: bool
+    term: int
+    """Term of the last log entry. The best survivor has the highest term, and then the highest index."""
+    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    """Index of the last log entry, as clients see it."""
+    unapplied_entries: int
+    """Entries at the end of the log that the counts below do not include yet."""
+    keys: int
+    sessions: int
+    other_servers: tuple[str, ...]
+    agents: tuple[str, ...]
+    is_interrupted: bool
+    """An earlier recovery of this directory did not finish."""
+
+
+class Recovered(NamedTuple):
+    """The new cluster."""
+
+    cluster_id: str
+    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    """Every index that clients get from now on is at least this one."""
+    keys: int
+
+
+@contextmanager
+def open_survivor(path: str, fs: FileSystem | None = None) -> Iterator[Survivor]:
+    """Lock and open a data directory. This repairs what a crash left, as a start does, and changes no data.
+
+    Raises:
+        BadRequest: The directory holds no data of a cluster, or belongs to another user.
+        MustStop: A node runs on it, or it is corrupt or of a newer version.
+    """
+    path, files = os.path.abspath(path), fs or OsFileSystem()
+    _check_directory(path)
+    with ExitStack() as stack:
+        lock = DirectoryLock.take(path)
+        stack.callback(lock.release)
+        check_mark(files, path)
+        identity = read_identity(files, path)
+        if identity is None or not identity.record.cluster_id:
+            raise BadRequest(
+                f"the node of {path} never joined a cluster: it has nothing to recover"
+            )
+        journal, log = open_journal(files, f"{path}/raft", fresh=False, check=lock.check)
+        stack.callback(journal.close)
+        engines = RocksEngineFactory(Path(path, "state"), fit_to_volume(Config(data_dir=path)))
+        if identity.recovery_index:  # the store may be ahead of the log, which a start would reject
+            store, base, entries = Store(engines.open_current()), log.base, log.entries
+            stack.callback(store.close)
+            term = log.hard_state.term
+        else:
+            snapshots = FileSnapshotStore(files, f"{path}/snapshots")
+            found = recover(log, _BlockingJournal(journal), engines, snapshots)
+            store, base, entries, term = (
+                found.store,
+                found.base,
+                found.entries,
+                found.hard_state.term,
+            )
+            stack.callback(store.close)
+            snapshots.discard()
+        if not base.last.index and not entries:
+            raise BadRequest(f"the node of {path} has not received any data from its cluster yet")
+        yield Survivor(files, path, identity, journal, engines, store, term, base, entries)
+
+
+class Survivor:
+    """An open data directory. Create it with ``open_survivor``."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        path: str,
+        identity: Identity,
+        journal: JournalCore,
+        engines: EngineFactory,
+        store: Store,
+        term: Term,
+        base: LogBase,
+        entries: Sequence[Entry],
+    ) -> None:
+        """Take the open parts of the directory; ``term`` is that of the hard state."""
+        self._fs = fs
+        self._path = path
+        self._identity = identity
+        self._journal = journal
+        self._engines = engines
+        self._store = store
+        self._term = term
+        self._last = entries[-1].id if entries else base.last
+        self._unapplied = [entry for entry in entries if entry.index > store.applied_index]
+        changes = [entry for entry in entries if entry.kind == EntryKind.MEMBERSHIP]
+        self._membership = Membership.decode(changes[-1].data) if changes else base.membership
+
+    def findings(self) -> Findings:
+        """Describe the directory, so that an operator can choose a survivor and knows what is lost."""
+        record, membership, meta = self._identity.record, self._membership, self._store.meta
+        others = [member for member in membership.members if member.name != record.name]
+        agents = {member.name for member in others if member.node_id in membership.read_replicas}
+        return Findings(
+            name=record.name,
+            cluster_id=record.cluster_id,
+            is_read_replica=record.node_id in membership.read_replicas,
+            term=self._last.term,
+            index=self._last.index + meta.index_offset,
+            unapplied_entries=len(self._unapplied),
+            keys=meta.count,
+            sessions=meta.sessions,
+            other_servers=tuple(sorted({member.name for member in others} - agents)),
+            agents=tuple(sorted(agents)),
+            is_interrupted=bool(self._identity.recovery_index),
+        )
+
+    def recover(self, bump_index: int) -> Recovered:
+        """Run the steps that the module describes, or finish an interrupted run. Call it once.
+
+        Args:
+            bump_index: How many indexes to skip. An interrupted run keeps the number that it started with.
+
+        Raises:
+            MustStop: The disk failed or is full. The recovery can be run again.
+        """
+        store = self._store
+        if not self._identity.recovery_index:
+            self._begin(self._last.index + bump_index)
+        target = self._identity.recovery_index
+        if store.applied_index < target:
+            for entry in self._unapplied:
+                self._apply(entry)
+            jump_to(store.engine, target)
+            store.replace(store.engine)
+        while sessions := store.sessions(limit=_SESSIONS_AT_ONCE):
+            commands = [SessionDestroy(session.session_id) for session in sessions]
+            store.apply_batch(list(enumerate(commands, store.applied_index + 1)))
+        store.engine.flush()
+        term = Term(self._term + 1)
+        base = LogBase(LogId(Index(store.applied_index), term), self._new_membership())
+        self._journal.run([Save(HardState(term, None), ()), Reset(base)])
+        record = self._identity.record
+        record = record._replace(level=max(record.level, store.level()))
+        write_identity(self._fs, self._path, Identity(record, log_made=True, set_aside=False))
+        return Recovered(record.cluster_id, store.data_index, store.count())
+
+    def _begin(self, target: int) -> None:
+        cluster_id = new_successor_id(self._identity.record.cluster_id)
+        if len(cluster_id) > TEXT_LEN_MAX:
+            raise BadRequest(
+                "this cluster has been recovered too often for its ID to fit into a handshake; "
+                "restore a backup into a new cluster instead"
+            )
+        record = self._identity.record._replace(cluster_id=cluster_id, peers=())
+        self._identity = Identity(record, log_made=True, set_aside=False, recovery_index=target)
+        write_identity(self._fs, self._path, self._identity)
+
+    def _apply(self, entry: Entry) -> None:
+        """Apply one log entry with the same result as ``replica.state.applier``."""
+        store = self._store
+        command = decode(entry.data) if entry.kind == EntryKind.COMMAND else None
+        if isinstance(command, RestoreFinish) and store.is_restore_due(command):
+            if self._finish_restore(entry.index, command):
+                return
+            command = RestoreDrop(command.restore_id)
+        elif command is not None:
+            bytes_max = ReplicaSettings().unprepared_bytes_max
+            if tree := finish(store.unprepared_tree(entry.index, command, bytes_max)):
+                store.prepare(tree, entry.index)  # a large deletion would not fit into memory
+        store.apply_batch([(entry.index, command)])
+
+    def _finish_restore(self, index: int, command: RestoreFinish) -> bool:
+        """Switch to the staged state. Return False if it is inconsistent."""
+        store = self._store
+        with ExitStack() as unused, closing(store.engine.snapshot()) as source:
+            engine = unused.enter_context(closing(self._engines.create_next()))
+            if Rebuild(engine, store.data_index).finish(source, index, command):
+                return False
+            engine.flush()
+            unused.pop_all()  # closing would delete it, and a failed switch may have taken effect
+        self._engines.switch_to_next()
+        store.replace(engine).close()
+        return True
+
+    def _new_membership(self) -> Membership:
+        """Return a membership in which only this node votes.
+
+        The other members stay as learners. They can never connect, because they have the old cluster ID. But
+        the leader deregisters a node that is not a member, so they keep their services in the catalog until
+        an empty node of the same name joins and replaces them.
+        """
+        record, old = self._identity.record, self._membership
+        own = old.member(record.node_id) or Member(record.node_id, record.name, "")
+        others = [member for member in old.members if member.name != record.name]
+        learners = frozenset(member.node_id for member in others)
+        return Membership(
+            voters=frozenset({own.node_id}),
+            learners=learners,
+            members=tuple(sorted((own, *others))),
+            read_replicas=old.read_replicas & learners,
+        )
+
+
+def _check_directory(path: str) -> None:
+    try:
+        owner = os.stat(f"{path}/{IDENTITY_NAME}").st_uid
+    except (FileNotFoundError, NotADirectoryError):
+        raise BadRequest(f"{path} is not a data directory: it has no {IDENTITY_NAME}") from None
+    if os.geteuid() == 0 and owner != 0:
+        raise BadRequest(
+            f"{path} belongs to user {owner}, who could not use files that root creates: "
+            f"run this command as that user (sudo -u '#{owner}')"
+        )
+
+
+class _BlockingJournal:
+    """``kvnode.ports.Journal`` without a thread: each call is durable when it returns, or raises."""
+
+    def __init__(self, core: JournalCore) -> None:
+        self._core = core
+        self.pending = 0
+
+    def save(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        done: Callable[[KvnodeError | None], None],
+    ) -> None:
+        self._core.run([Save(hard_state, entries)])
+        done(None)
+
+    def compact(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
+        self._core.run([Compact(base)])
+        done(None)
+
+    def reset(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
+        self._core.run([Reset(base)])
+        done(None)
+
+    def close(self) -> None:
+        self._core.close()

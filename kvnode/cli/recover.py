@@ -1,0 +1,127 @@
+"""``kvnode operator recover``: continue with one node's data after the majority is lost."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from kvnode.cli.inputs import path
+from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, say
+from kvnode.cli.streams import report
+from kvnode.errors import KvnodeError
+
+if TYPE_CHECKING:
+    from kvnode.agent.disaster_recovery import Findings, Recovered
+
+BUMP_INDEX: Final = 10**12
+"""More than a cluster writes in 100 days at 100,000 writes per second."""
+BUMP_INDEX_MAX: Final = 10**15
+"""Keeps indexes below 2^53, the largest integer that JavaScript clients read exactly."""
+
+
+def recover(
+    data_dir: Annotated[
+        str,
+        typer.Option(
+            "--data-dir", envvar="KVNODE_DATA_DIR", help="Data directory of the stopped survivor."
+        ),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show what the directory contains.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    bump_index: Annotated[
+        int,
+        typer.Option(
+            "--bump-index",
+            min=1,
+            max=BUMP_INDEX_MAX,
+            help="Number of indexes to skip; more than the lost nodes can have issued.",
+        ),
+    ] = BUMP_INDEX,
+    output: OutputOption = Output.text,
+) -> None:
+    """Turn a stopped node into a new cluster, after the data of the majority is lost.
+
+    Writes that had not reached this node are lost, even if they were acknowledged. Keys, ACLs and the catalog are
+    kept, sessions are destroyed, and fencing tokens continue to rise. If the command is interrupted, run it again.
+    The whole procedure is in docs/disaster-recovery.md.
+
+    Examples: kvnode operator recover --data-dir /var/lib/kvnode --dry-run ·
+    kvnode operator recover --data-dir /var/lib/kvnode
+    """  # noqa: E501
+    from kvnode.agent.disaster_recovery import open_survivor  # loads RocksDB
+
+    is_json = output is Output.json
+    try:
+        with open_survivor(str(path(data_dir))) as survivor:
+            found = survivor.findings()
+            if dry_run and is_json:
+                emit_json({"survivor": found._asdict()})
+                return
+            if dry_run:
+                emit(f"{_describe(found)}\n".encode())
+                return
+            say(_describe(found))
+            if not yes:
+                _confirm(found.name)
+            result = survivor.recover(bump_index)
+    except KvnodeError as error:
+        raise typer.Exit(report(error)) from None
+    say(_next_steps(found, result))
+    if is_json:
+        emit_json({"survivor": found._asdict(), "recovered": result._asdict()})
+
+
+def _describe(found: Findings) -> str:
+    node = f"Node:           {found.name}{' (agent or read replica)' * found.is_read_replica}"
+    if found.is_interrupted:
+        return f"{node}\n\nA recovery of this node was interrupted. It cannot start until that is finished."
+    unapplied = f", before the last {found.unapplied_entries} entries" * bool(
+        found.unapplied_entries
+    )
+    return f"""\
+{node}
+Cluster:        {found.cluster_id}
+Last entry:     term {found.term}, index {found.index}
+Data:           {found.keys} keys and {found.sessions} sessions{unapplied}
+Other servers:  {_names(found.other_servers)}
+Agents:         {_names(found.agents)}
+
+If another node has a higher term, or the same term and a higher index, recover that node instead.
+If a majority of the servers can come back with their data, start them instead: nothing is lost then.
+
+A recovery cannot be undone:
+- Writes after index {found.index} are lost, even acknowledged ones. This includes ACL changes,
+  so a token that was deleted after that index is valid again.
+- Writes up to that index take effect, even those whose clients got a timeout.
+- All sessions are destroyed, which releases their locks. The history of keys starts again.
+- The other servers can join the new cluster only with an empty data directory."""
+
+
+def _names(names: tuple[str, ...]) -> str:
+    return ", ".join(names) or "none"
+
+
+def _confirm(name: str) -> None:
+    """Exit unless the operator types the node's name."""
+    say(f"\nType the node's name ({name}) to recover it:")
+    typed = sys.stdin.readline() if sys.stdin is not None else ""
+    if typed.strip() != name.strip():
+        fail("the recovery was not confirmed, so nothing was changed; scripts can pass --yes")
+
+
+def _next_steps(found: Findings, result: Recovered) -> str:
+    flags = "as a server, without --server=false or --read-replica"
+    return f"""
+Recovered {result.keys} keys into the new cluster {result.cluster_id}.
+Indexes and fencing tokens continue above {result.index}.
+
+Next steps:
+1. Start {found.name} {flags if found.is_read_replica else "with its usual settings"}.
+2. Start the other servers with empty data directories. If one will not come back under its name:
+   kvnode operator raft remove-peer --name NAME
+3. Agents and read replicas rejoin by themselves and keep their services. Those of a version before 0.3.0
+   need a restart with an empty data directory."""

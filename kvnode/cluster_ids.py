@@ -1,0 +1,23 @@
+"""The IDs of recovered clusters.
+
+``kvnode operator recover`` gives the survivor a new cluster ID, so that it and the old nodes reject each
+other. The new ID is the old one with a random suffix. Every handshake carries the cluster ID, so
+a node of the old cluster learns from any node of the new one that its cluster has been replaced.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final
+
+_SEPARATOR: Final = "+"
+
+
+def new_successor_id(cluster_id: str) -> str:
+    """Return a new ID for a cluster that is recovered from the data of ``cluster_id``."""
+    return f"{cluster_id}{_SEPARATOR}{secrets.token_hex(4)}"
+
+
+def is_successor(candidate: str, cluster_id: str) -> bool:
+    """Return whether ``candidate`` was recovered from ``cluster_id``, by one recovery or by several."""
+    return bool(cluster_id) and candidate.startswith(cluster_id + _SEPARATOR)
