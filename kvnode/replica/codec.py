@@ -30,7 +30,8 @@ _packer = msgpack.Packer(use_bin_type=True)
 _pack = _packer.pack
 
 _AROUND: Final = (Idempotent, Permitted)
-"""Commands that hold another one, as their last field."""
+"""Commands that wrap another one in their field ``command``."""
+_INNER_AT: Final = {kind: kind._fields.index("command") for kind in _AROUND}
 _TOUCHED: Final = frozenset(kind for kind in NUMBERS if kind not in _AROUND and is_touched(kind))
 MAY_BE_NEW: Final = (
     _TOUCHED | {Permitted} | ({Idempotent} if _TOUCHED & IDEMPOTENT_KINDS else frozenset())
@@ -59,8 +60,9 @@ def encode(command: Command) -> bytes:
 def _parts(command: Command) -> tuple[Any, ...]:
     kind = type(command)
     if kind in _AROUND:
-        *fields, inner = command
-        return NUMBERS[kind], *fields, _parts(inner)
+        at = _INNER_AT[kind]
+        newer = command[at + 1 :]  # omitted while empty, so that older nodes can decode the entry
+        return NUMBERS[kind], *command[:at], _parts(command[at]), *(newer if any(newer) else ())
     return (NUMBERS[kind], *(as_written(command) if kind in _TOUCHED else command))
 
 
@@ -90,10 +92,11 @@ def _build(parts: tuple[Any, ...]) -> Command:
             f"the log holds a command of kind {number}, which this version does not know: upgrade this node"
         )
     if build in _AROUND:
-        *others, inner = fields
+        at = _INNER_AT[build]
+        inner = fields[at] if at < len(fields) else None
         if not isinstance(inner, tuple) or inner[:1] in _NEVER_INSIDE[build]:
             raise InvariantBroken("the log holds a command around another that is none")
-        fields = [*others, _build(inner)]
+        fields[at] = _build(inner)
     command: Command = build(*fields)
     return command
 

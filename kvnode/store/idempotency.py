@@ -14,6 +14,7 @@ from struct import Struct
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
+from kvnode.levels import since
 from kvnode.store.batch import Batch
 from kvnode.store.commands import HANDLERS, IDEMPOTENT_KINDS, Command, adds_data, applies
 from kvnode.store.fields import UINT64_MAX, between, bytes_between, checker, constructor
@@ -27,6 +28,7 @@ from kvnode.store.records import (
     KVPair,
     NumbersRecord,
     decode_order_key,
+    find,
     marked,
     order_key,
     order_stop,
@@ -130,6 +132,9 @@ def decode_count(record: bytes | None) -> tuple[int, int]:
 
 FINGERPRINT_BYTES: Final = 16
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 255
+SCOPE_BYTES: Final = 16
+SCOPE_LEVEL: Final = 2
+"""The feature level that ``Idempotent.scope`` requires."""
 
 
 def is_repeatable(command: Command) -> bool:
@@ -137,6 +142,7 @@ def is_repeatable(command: Command) -> bool:
     return type(command) in IDEMPOTENT_KINDS and checker(type(command))(command)
 
 
+@since(scope=SCOPE_LEVEL)
 class Idempotent(NamedTuple):
     """Another command, executed once however often it is sent (RC-58). Result: the first one's.
 
@@ -153,15 +159,21 @@ class Idempotent(NamedTuple):
     result_bytes_max: int
     """A larger result is not kept: sent again, the write is neither repeated nor told."""
     command: Annotated[Command, is_repeatable]
+    scope: Annotated[bytes, bytes_between(0, SCOPE_BYTES)] = b""
+    """The caller's namespace of keys. Empty if ACLs are disabled, and below ``SCOPE_LEVEL``."""
 
 
 @applies(Idempotent, 34, adds_data=lambda command: adds_data(command.command))
 def run_idempotent(batch: Batch, index: int, command: Idempotent) -> Steps[Result]:
-    """Execute a write, unless it was: then tell what came of it."""
-    raw = IDEMPOTENCY_KEYS + command.key
-    record = batch.get(raw)
-    if record is not None:
-        kept = decode_kept(raw, record)
+    """Execute a write, or return the stored result if it was already executed."""
+    raw = unscoped = IDEMPOTENCY_KEYS + command.key
+    kept = find(batch.get, unscoped, decode_kept)
+    if command.scope:
+        raw = IDEMPOTENCY_KEYS + b"\0" + command.scope + command.key  # clients cannot send a NUL
+        # The first attempt has no scope if it preceded an upgrade, or the enabling of ACLs.
+        if kept is None or kept.fingerprint != command.fingerprint:
+            kept = find(batch.get, raw, decode_kept)
+    if kept is not None:
         if kept.fingerprint != command.fingerprint:
             return Result(Refused(RefusalReason.OTHER_REQUEST, kept.index), index)
         return Result(kept.value, kept.index, kept.modify_index)

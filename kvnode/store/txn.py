@@ -11,6 +11,8 @@ from kvnode.store.registry_records import AnyRecord
 
 PAIR_OVERHEAD: Final = 64
 """Bytes counted per returned pair besides its key and value."""
+HIDDEN_LEVEL: Final = 2
+"""The feature level that ``Txn.hidden`` requires."""
 
 
 class Verb(IntEnum):
@@ -59,6 +61,7 @@ class TxnOp(NamedTuple):
     """A node, service or check to set, get or delete; ``key`` is empty then. Its indexes are ignored."""
 
 
+@since(hidden=HIDDEN_LEVEL)
 class Txn(NamedTuple):
     """Several operations, all or nothing (RC-66). Result: a ``TxnOutcome``."""
 
@@ -67,3 +70,9 @@ class Txn(NamedTuple):
     """Of what its gets may return in all; more fails it. Decided before the log (RC-28)."""
     as_of: int = 0
     """As ``KvLock.as_of``."""
+    hidden: tuple[tuple[bytes, bytes], ...] = ()
+    """Key ranges that ``get-tree`` skips because the caller may not read them, sorted and disjoint.
+
+    Each is its first key and the first key after it; an empty end means that the range has no end. Hidden
+    keys must not count toward ``read_bytes_max``, or the failure would reveal that they exist.
+    """

@@ -6,7 +6,8 @@ merged only if none failed. All of them run in any case, so that every one that 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from typing import Final
@@ -73,12 +74,13 @@ def _fail(reason: TxnErrorReason, detail: int | str = 0) -> _Failure:
 class _Run:
     """One transaction under way."""
 
-    __slots__ = ("_room", "as_of", "batch", "errors", "ids", "index", "pairs", "records")
+    __slots__ = ("_room", "as_of", "batch", "errors", "hidden", "ids", "index", "pairs", "records")
 
     def __init__(self, batch: Batch, index: int, command: Txn) -> None:
         self.batch = batch
         self.index = index
         self.as_of = command.as_of
+        self.hidden = command.hidden
         self.pairs: list[KVPair] = []
         self.records: list[TxnRecord] = []
         self.errors: list[TxnError] = []
@@ -187,16 +189,36 @@ def _get_or_empty(run: _Run, op: TxnOp) -> _Failure | None:
 
 def _get_tree(run: _Run, op: TxnOp) -> Steps[_Failure | None]:
     found = []
-    with closing(run.batch.scan(*key_range(KV, op.key))) as rows:
-        for raw, record in rows:
-            found.append(pair := decode_key(raw, record))
-            failure = run.read(pair)
-            if failure is not None:
-                return failure
-            yield
+    for start, stop in _visible_ranges(op.key, run.hidden):
+        with closing(run.batch.scan(start, stop)) as rows:
+            for raw, record in rows:
+                found.append(pair := decode_key(raw, record))
+                failure = run.read(pair)
+                if failure is not None:
+                    return failure
+                yield
+        yield
     # What the batch itself wrote comes first in a scan.
     run.pairs[len(run.pairs) - len(found) :] = sorted(found)
     return None
+
+
+def _visible_ranges(
+    prefix: bytes, hidden: tuple[tuple[bytes, bytes], ...]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the ranges of raw keys under a prefix that lie outside ``Txn.hidden``."""
+    start, stop = key_range(KV, prefix)
+    for at in range(max(0, bisect_right(hidden, (prefix, b"")) - 1), len(hidden)):
+        first, end = hidden[at]
+        if KV + first >= stop:
+            break
+        if start < KV + first:
+            yield start, KV + first
+        if not end:
+            return
+        start = max(start, KV + end)
+    if start < stop:
+        yield start, stop
 
 
 def _check(run: _Run, op: TxnOp) -> _Failure | None:
