@@ -20,7 +20,14 @@ from kvnode import limits
 from kvnode.errors import BadRequest, CorruptLog
 from kvnode.go_text import parse_duration_ns
 from kvnode.patterns import PatternBudget, parse_pattern
-from kvnode.store.acl import AclPut, AclRow, read_acl_row, read_acl_rows
+from kvnode.store.acl import (
+    QUERY_KIND,
+    QUERY_NAME_KIND,
+    AclPut,
+    AclRow,
+    read_acl_row,
+    read_acl_rows,
+)
 from kvnode.store.engine import Source
 from kvnode.store.records import SESSIONS, Session, decode_session, find
 from kvnode.store.registry_reads import Instance
@@ -30,8 +37,8 @@ Json = dict[str, Any]
 Get = Callable[[bytes], bytes | None]
 Pairs = tuple[tuple[str, str], ...]
 
-_QUERY: Final = "query"
-_NAME: Final = "query-name"
+_QUERY: Final = QUERY_KIND
+_NAME: Final = QUERY_NAME_KIND
 """Kinds of rows."""
 NAME_CHARACTERS_MAX: Final = limits.QUERY_NAME.maximum
 TEMPLATE: Final = "name_prefix_match"

@@ -26,7 +26,7 @@ from kvnode.http.messages import Refusal
 from kvnode.http.registry.query_bodies import check_query, check_template, read_query
 from kvnode.prepared_queries import Query, find_named, find_query, rows_with
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import AclPut, AclWrite, read_acl_index, read_acl_row
+from kvnode.store.acl import AclPut, AclWrite, read_acl_index, read_acl_row, read_query_index
 from kvnode.store.commands import Command
 from kvnode.store.registry_records import Node
 from kvnode.store.restore import RestoreDrop, RestoreFinish, RestorePiece
@@ -231,7 +231,7 @@ def _adding_queries(queries: list[Query], view: View) -> tuple[AclWrite, int]:
         and not (query.has_name and find_named(view.get, query.name))
     ]
     rows = tuple(row for query in new for row in rows_with(query))
-    return AclWrite(read_acl_index(view.get), rows), len(new)
+    return AclWrite(read_query_index(view.get), rows), len(new)
 
 
 def _read_query(document: str) -> Query | None:

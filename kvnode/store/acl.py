@@ -16,6 +16,7 @@ from kvnode.errors import CorruptLog
 from kvnode.levels import since
 from kvnode.store.batch import Batch
 from kvnode.store.commands import HANDLERS, NUMBERS, Command, adds_data, applies
+from kvnode.store.control import read_level
 from kvnode.store.engine import Source, in_parts
 from kvnode.store.fields import Name, checker
 from kvnode.store.records import ACL, INDEXES, MARK_BYTES, decode_tombstone, find, key_range, marked
@@ -24,15 +25,23 @@ from kvnode.store.results import Refused, Result
 from kvnode.store.steps import Steps
 
 ACL_INDEX: Final = "acl"
-"""Name of the index of all rows, for those who watch it (``registry.touch``)."""
+"""Name of the index that every ACL change advances (``registry.touch``)."""
 _INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
+QUERY_INDEX: Final = "acl.queries"
+"""Name of the index of prepared queries. It begins with ``ACL_INDEX``, so one prefix watch covers both."""
+_QUERY_INDEX_KEY: Final = INDEXES + QUERY_INDEX.encode()
+_QUERY_INDEX_LEVEL: Final = 2
+"""Below this feature level a write of a prepared query advances ``ACL_INDEX``."""
+QUERY_KIND: Final = "query"
+QUERY_NAME_KIND: Final = "query-name"
+"""The kinds of rows that hold prepared queries. They grant no permissions."""
 RULES_CHANGED: Final = 11
 """``Refused.reason``: the rules have changed since the command was judged; ``number``: at which index. Only
 commands of a level above 0 are refused so."""
 _VERSION: Final = 1
 _HEAD: Final = Struct("<BQQ")
 """Version, create and modify index; then the document."""
-LEVELS: Final = {"_VERSION": 1, "_INDEX_KEY": 1}
+LEVELS: Final = {"_VERSION": 1, "_INDEX_KEY": 1, "_QUERY_INDEX_KEY": _QUERY_INDEX_LEVEL}
 """See ``kvnode.levels``."""
 
 
@@ -66,8 +75,14 @@ class AclWrite(NamedTuple):
 
 @applies(AclWrite, 40)
 def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
-    """Write rows; a row keeps its create index."""
-    changed = read_acl_index(batch.get)
+    """Write and remove rows. A row that is overwritten keeps its create index."""
+    kinds = {row[0] for row in (*command.puts, *command.removals)}
+    is_query = (
+        bool(kinds)
+        and kinds <= {QUERY_KIND, QUERY_NAME_KIND}
+        and read_level(batch.get) >= _QUERY_INDEX_LEVEL
+    )
+    changed = read_query_index(batch.get) if is_query else read_acl_index(batch.get)
     if changed > command.as_of:
         return Result(Refused(RULES_CHANGED, changed), index)
     for kind, row_id, document in command.puts:
@@ -82,7 +97,7 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
         if old is not None:
             batch.remove(raw, old)
         yield
-    touch(batch, index, ACL_INDEX)
+    touch(batch, index, QUERY_INDEX if is_query else ACL_INDEX)
     return Result(True, index, index)
 
 
@@ -117,8 +132,13 @@ def without_permit(command: Command) -> Command:
 
 
 def read_acl_index(get: Callable[[bytes], bytes | None]) -> int:
-    """Return the index at which any row was last changed; 0: never."""
+    """Return the index of the last ACL change, or 0 if there was none."""
     return find(get, _INDEX_KEY, decode_tombstone) or 0
+
+
+def read_query_index(get: Callable[[bytes], bytes | None]) -> int:
+    """Return the index of the last change to prepared queries, or to the ACLs that protect them."""
+    return max(read_acl_index(get), find(get, _QUERY_INDEX_KEY, decode_tombstone) or 0)
 
 
 def read_acl_row(get: Callable[[bytes], bytes | None], kind: str, row_id: str) -> AclRow | None:

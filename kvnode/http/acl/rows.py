@@ -77,13 +77,15 @@ Plan = Callable[[Engine], Change]
 """Judges a request by the rows that there are."""
 LongPlan = Callable[[Engine], Change | Steps[Change]]
 """The same, perhaps with a step for each row. No scan is open between two steps."""
+_ReadIndex = Callable[[Callable[[bytes], bytes | None]], int]
 
 
 class AclRows:
     """The rows of a cluster, seen whole: who may ask is said by the routes' needs."""
 
-    def __init__(self, replica: ReplicaFacade) -> None:
-        """Read nothing yet."""
+    def __init__(self, replica: ReplicaFacade, read_index: _ReadIndex = read_acl_index) -> None:
+        """``read_index`` returns the index of the last change to the rows in question."""
+        self._read_index = read_index
         self._replica = replica
         self._in_thread = asyncio.Lock()
         """One job at a time: each thread takes the interpreter from the loop."""
@@ -103,7 +105,7 @@ class AclRows:
             found = find(engine)
             if found is None:
                 raise missing or PermissionDenied("ACL not found")
-            return Found(read_acl_index(engine.get), dump_json(show(engine, found)))
+            return Found(self._read_index(engine.get), dump_json(show(engine, found)))
 
         return Read(options, answer, self._watch(options))
 
@@ -113,7 +115,7 @@ class AclRows:
         """Answer with an array; ``each`` yields its items, and None for a row that has none."""
         options = request.options.judged()
         document = Document(
-            question, lambda view: (read_acl_index(view.get), Items(each(view))), options.pretty
+            question, lambda view: (self._read_index(view.get), Items(each(view))), options.pretty
         )
 
         def answer(*_: object) -> Listing:
@@ -123,16 +125,18 @@ class AclRows:
 
     def _watch(self, options: Options) -> Watch | None:
         def has_news(*_: object) -> bool:
-            return read_acl_index(self._replica.store.engine.get) > options.index
+            return self._read_index(self._replica.store.engine.get) > options.index
 
-        return Watch(REGISTRY, ACL_INDEX.encode(), False, has_news) if options.index else None
+        # The prefix also matches the index of prepared queries, so not every change is news.
+        watch = Watch(REGISTRY, ACL_INDEX.encode(), True, has_news, patient=True)
+        return watch if options.index else None
 
     def change(self, plan: Plan) -> Read:
         """Judge a change by what is known now, and make it if that still holds in the log."""
 
         def answer(*_: object) -> Write:
             engine = self._replica.store.engine
-            as_of = read_acl_index(engine.get)
+            as_of = self._read_index(engine.get)
             change = plan(engine)
             return Write(change.command(as_of), change.answer, anew=self.change(plan))
 
@@ -144,7 +148,7 @@ class AclRows:
         while True:
             await catch_up(replica)
             judge(request.store(), ACL_WRITE(request, replica.store))
-            as_of = read_acl_index(replica.store.engine.get)
+            as_of = self._read_index(replica.store.engine.get)
             found = plan(replica.store.engine)
             tries += 1
             change: Change | None
@@ -166,8 +170,8 @@ class AclRows:
     async def _in_turns(self, steps: Steps[Change]) -> Change | None:
         """Follow a plan to its end; None: the rows have changed meanwhile, or were replaced."""
         store, share = self._replica.store, Share(TURN_S)
-        engine, as_of = store.engine, read_acl_index(store.engine.get)
-        while store.engine is engine and read_acl_index(engine.get) == as_of:
+        engine, as_of = store.engine, self._read_index(store.engine.get)
+        while store.engine is engine and self._read_index(engine.get) == as_of:
             try:
                 take_share(steps, _ROWS_A_TURN, share.has_time)
             except StopIteration as end:

@@ -39,6 +39,7 @@ from kvnode.prepared_queries import (
     session_of,
 )
 from kvnode.replica.facade import ReplicaFacade
+from kvnode.store.acl import read_query_index
 from kvnode.store.engine import Engine
 from kvnode.store.registry_reads import Instance
 from kvnode.store.store import Store
@@ -67,7 +68,7 @@ class QueryRoutes:
     ) -> None:
         """``access`` None: everybody may do everything."""
         self._replica = replica
-        self._rows = AclRows(replica)
+        self._rows = AclRows(replica, read_query_index)
         self._access = access
         self._settings = settings
 
