@@ -14,7 +14,7 @@ from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import kv_path
-from kvnode.errors import KvnodeError, NotNow
+from kvnode.errors import KvnodeError, NotNow, PermissionDenied
 
 WAIT_S: Final = 60.0
 SETTLE_S: Final = 0.5
@@ -58,6 +58,8 @@ class Follower:
         self._known: dict[Place, _State] = {}
         self._backoff = Backoff(0.2, 5.0)
         self._is_answered = True
+        self._is_watching = False
+        """True once the caller has a state to keep. From then on a denied read is retried too."""
 
     @property
     def has_read(self) -> bool:
@@ -78,8 +80,8 @@ class Follower:
         while place not in self._known:
             try:
                 self._known[place] = await self._ask(place)
-            except NotNow as error:
-                if not self._lasting:
+            except (NotNow, PermissionDenied) as error:
+                if not (self._lasting if isinstance(error, NotNow) else self._is_watching):
                     raise
                 await self._pause(error)
         return self._known[place].pairs
@@ -89,6 +91,7 @@ class Follower:
 
         A burst of changes ends first. After an error it is tried again for ever.
         """
+        self._is_watching = True
         loop = asyncio.get_running_loop()
         while not await self._is_different(WAIT_S):
             pass
@@ -105,16 +108,15 @@ class Follower:
             asyncio.create_task(self._ask(place, state.at, wait_s)): place
             for place, state in self._known.items()
         }
+        is_different = False
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            is_different = False
             for task in done:
                 state, place = task.result(), tasks[task]
                 is_different |= state.values() != self._known[place].values()
                 self._known[place] = state
         except KvnodeError as error:
             await self._pause(error)
-            return False
         finally:
             for task in tasks:
                 task.cancel()

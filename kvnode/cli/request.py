@@ -65,7 +65,9 @@ class Request:
         self.deadline = time.monotonic() + target.timeout_s
 
     def is_usual(self, answer: Answer) -> bool:
-        """Whether it is of status 200, or to a read the 404 of a missing key."""
+        """Whether the response is a success, or the 404 of a missing key."""
+        if "X-Kvnode-Denied" in answer.headers:  # the client turns it into an error
+            return False
         if answer.status == 404:
             return self.method == "GET" and "X-Consul-Index" in answer.headers
         kind = answer.headers.get("Content-Type") or ""

@@ -78,7 +78,9 @@ def report(error: KvnodeError) -> int:
     elif isinstance(error, PermissionDenied):
         hint = _what_it_lacks(str(error))
     elif "No cluster leader" in str(error):
-        hint = "; kvnode members shows which nodes are away, and --stale reads without a leader"
+        hint = "; kvnode members shows which nodes are away"
+        if "stale reads" not in str(error):
+            hint += ", and --stale reads without a leader"
     say(f"kvnode: {error}{doubt}{hint}")
     return 2 if isinstance(error, BadRequest) else 1
 

@@ -28,6 +28,11 @@ def is_nothing_there(status: int, headers: Mapping[str, str], body: bytes) -> bo
     return status == 404 and ("X-Consul-Index" in headers or body.startswith(b"Session id "))
 
 
+def is_denied_list(headers: Mapping[str, str]) -> bool:
+    """Whether a list is empty because the token may read no key under the prefix."""
+    return "X-Kvnode-Denied" in headers
+
+
 def is_consuls(headers: Mapping[str, str]) -> bool:
     """Whether Consul itself answered a read: it ignores parameters that only kvnode has."""
     return "X-Consul-Index" in headers and "X-Kvnode-Node" not in headers

@@ -14,11 +14,18 @@ from yarl import URL
 
 from kvnode.backoff import Backoff
 from kvnode.client.failures import AnswerLost, from_answer
-from kvnode.client.origin import is_consuls, is_nothing_there, is_success
+from kvnode.client.origin import is_consuls, is_denied_list, is_nothing_there, is_success
 from kvnode.client.plain import PlainSender
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
 from kvnode.client.tls import ClientTls
-from kvnode.errors import BadRequest, KvnodeError, NotNow, PeerUnreachable, Timeout
+from kvnode.errors import (
+    BadRequest,
+    KvnodeError,
+    NotNow,
+    PeerUnreachable,
+    PermissionDenied,
+    Timeout,
+)
 
 if TYPE_CHECKING:  # with aiohttp, which takes long to load
     import aiohttp
@@ -181,7 +188,7 @@ class Requester:
             if len(self.bases) > 1:
                 left_s = min(left_s, try_s)
             try:
-                reply = await self._once(request, left_s)
+                reply = _unless_denied(url, await self._once(request, left_s))
                 answered = is_success(reply.status, reply.headers)
                 if answered or (missing_is_an_answer and is_nothing_there(*reply)):
                     if reply.headers.get("X-Consul-KnownLeader") == "false":
@@ -274,6 +281,14 @@ def _shorten_wait(
         return query
     others = [(name, value) for name, value in query if name != "wait"]
     return [*others, ("wait", f"{max(1, wait_ms - round(elapsed_s * 1000))}ms")]
+
+
+def _unless_denied(url: URL, reply: Reply) -> Reply:
+    """Return a reply, or raise ``PermissionDenied`` for a list that the token's rules have emptied."""
+    if is_denied_list(reply.headers):
+        prefix = url.path.partition("/v1/kv/")[2]
+        raise PermissionDenied(f"Permission denied: no key under {prefix!r} may be read")
+    return reply
 
 
 def _failure(url: URL, reply: Reply, *, may_be_done: bool) -> KvnodeError:
