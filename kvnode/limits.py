@@ -153,6 +153,12 @@ MATCH_COST: Final = Limit(
 
 # -- ACLs and logins ------------------------------------------------------------------------------
 
+HIDDEN_RANGES: Final = Limit(
+    "ACLs",
+    "the number of key ranges hidden from the get-tree operations of a writing transaction",
+    4096,
+)
+
 # -- Snapshot archives ----------------------------------------------------------------------------
 
 # -- Imported files -------------------------------------------------------------------------------

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
+from operator import itemgetter
 from typing import Final
 
 from kvnode.acl.rules import Access, Rule
@@ -79,12 +80,19 @@ class Authorizer:
     """All rules of a token together, and what holds where there is none."""
 
     def __init__(
-        self, rules: Iterable[Rule], *, default_allow: bool, note: Note | None = None
+        self,
+        rules: Iterable[Rule],
+        *,
+        default_allow: bool,
+        note: Note | None = None,
+        requires_list: bool = False,
     ) -> None:
-        """Merge the rules: of two for the same name, deny wins, then the one that allows more.
+        """Merge the rules. Of two rules for the same name, deny wins, then the more permissive one.
 
-        ``note`` is told of everything that is only allowed by default.
+        ``note`` is called for each access that only the default policy allows. ``requires_list`` is the
+        key-list policy: enumerating keys needs ``list`` on the prefix.
         """
+        self.requires_list = requires_list
         self._default_allow = default_allow
         self._note = note
         given = tuple(rules)
@@ -110,6 +118,39 @@ class Authorizer:
                 if granted < access and name.startswith(prefix):
                     return False
         return found is not None or self._default("key", access, prefix)
+
+    def allows_any(self, resource: str, access: Access) -> bool:
+        """Whether ``access`` is allowed for at least one name of a resource."""
+        names = self._names.get(resource) or _Names()
+        granted = (*names.exact.values(), *names.prefixes.values())
+        by_default = self._default_allow and b"" not in names.prefixes
+        return by_default or any(each >= access for each in granted)
+
+    def reads_any_below(self, prefix: bytes) -> bool:
+        """Whether the rules allow reading some key under a prefix, regardless of which keys exist."""
+        return next(self._readable_below(prefix), None) is not None
+
+    def hidden_below(self, prefix: bytes) -> Iterator[Range]:
+        """Yield the ranges of keys under a prefix that may not be read, in order."""
+        start, stop = prefix, successor(prefix)
+        for begin, end in self._readable_below(prefix):
+            if start < begin:
+                yield start, begin
+            if end is None:
+                return
+            start = end
+        if stop is None or start < stop:
+            yield start, stop
+
+    def _readable_below(self, prefix: bytes) -> Iterator[Range]:
+        """Yield the readable ranges that overlap the keys under a prefix."""
+        ranges, stop = self.readable_keys(), successor(prefix)
+        for at in range(max(0, bisect_right(ranges, prefix, key=itemgetter(0)) - 1), len(ranges)):
+            begin, end = ranges[at]
+            if stop is not None and begin >= stop:
+                return
+            if end is None or end > prefix:
+                yield begin, end
 
     @property
     def takes_notes(self) -> bool:

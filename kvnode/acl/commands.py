@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
+from itertools import compress
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.authorizer import Authorizer
@@ -19,6 +20,7 @@ from kvnode.store.registry import Deregister, Register, UpdateCheck
 from kvnode.store.registry_operations import deregistering, find_record, registering
 from kvnode.store.registry_reads import Registry
 from kvnode.store.registry_records import Check, Node, Record, Service, fold, service_key
+from kvnode.store.results import TxnOutcome
 from kvnode.store.store import Store
 from kvnode.store.txn import WRITING_VERBS, Txn, TxnOp, Verb
 
@@ -33,7 +35,9 @@ class Need(NamedTuple):
     """To every key that begins with the name."""
 
     def is_met(self, authorizer: Authorizer) -> bool:
-        """Whether the rules allow it."""
+        """Whether the rules allow it. ``list`` is required only under the key-list policy."""
+        if self.access is Access.LIST and not authorizer.requires_list:
+            return True
         if self.below:
             return authorizer.allows_below(self.name, self.access)
         return authorizer.allows(self.resource, self.access, self.name)
@@ -69,7 +73,9 @@ def _tree(command: KvDeleteTree, _: Store) -> Iterator[Need]:
 
 
 def _copy(command: KvCopy, _: Store) -> Iterator[Need]:
-    """Read the source, and write it if it goes; write the target."""
+    """Require read on the source, or write for a move, and write on the target."""
+    if command.tree:  # the copy reveals the names of the keys
+        yield Need("key", Access.LIST, command.source)
     source = Access.WRITE if command.move else Access.READ
     yield Need("key", source, command.source, below=command.tree)
     yield Need("key", Access.WRITE, command.target, below=command.tree)
@@ -180,17 +186,40 @@ def rests_on_records(command: Command, store: Store) -> bool:
     return isinstance(command, (Register, Deregister, UpdateCheck))
 
 
+def result_if_absent(authorizer: Authorizer, command: Command, store: Store) -> bool | None:
+    """Return the result of deregistering or updating a service or check that does not exist.
+
+    Proposing such a command needs ``node:write``, because the ID could be registered before it is applied. A
+    token that manages services gets the result without a log entry instead, so that an application learns
+    that its registration is gone. Returns None in every other case.
+    """
+    if not isinstance(command, (Deregister, UpdateCheck)):
+        return None
+    registry = Registry(store.engine)
+    if isinstance(command, Deregister) and command.service_id:
+        is_absent = registry.service(command.node, command.service_id) is None
+    else:
+        is_absent = bool(command.check_id) and not registry.check(command.node, command.check_id)
+    if is_absent and authorizer.allows_any("service", Access.WRITE):
+        return isinstance(command, Deregister)
+    return None
+
+
 class OperationsDenied(PermissionDenied):
-    """Some operations of a transaction may not be done: which, by position."""
+    """Some operations of a transaction are denied. ``positions`` holds their indexes."""
 
-    def __init__(self, positions: tuple[int, ...]) -> None:
-        """Remember them."""
-        super().__init__(lacks=f"operations {', '.join(map(str, positions))} of the transaction")
-        self.positions = positions
+    def __init__(self, missing: Mapping[int, Need]) -> None:
+        """Take the missing permission of each denied operation, by the operation's index."""
+        super().__init__(
+            lacks=", ".join(f"{need} (operation {at})" for at, need in missing.items())
+        )
+        self.positions = tuple(missing)
 
 
-def judge_operations(authorizer: Authorizer, command: Txn, store: Store) -> None:
-    """Judge a transaction. A tree that is read is not judged: of that only what may be seen is found.
+def judge_operations(authorizer: Authorizer, command: Txn, store: Store) -> list[Need]:
+    """Authorize a transaction, and return the permissions that it uses.
+
+    ``get-tree`` needs no read permission, because it skips hidden keys (``with_hidden_ranges``).
 
     Raises:
         OperationsDenied: Some operations are not allowed.
@@ -199,18 +228,47 @@ def judge_operations(authorizer: Authorizer, command: Txn, store: Store) -> None
     nodes = [op.record.node for op in command.ops if op.record is not None]
     ids = [node.node_id for node in nodes if node is not None and node.node_id]
     owners = cache(partial(Registry(store.engine).nodes_with, ids)) if ids else list
-    refused = tuple(
-        [
-            position
-            for position, op in enumerate(command.ops)
-            if op.verb not in (Verb.UNKNOWN, Verb.GET_TREE)
-            and not all(
-                need.is_met(authorizer) for need in _of_operation(op, store, set_before, owners)
-            )
-        ]
-    )
-    if refused:
-        raise OperationsDenied(refused)
+    used: list[Need] = []
+    missing: dict[int, Need] = {}
+    for position, op in enumerate(command.ops):
+        if op.verb == Verb.UNKNOWN:
+            continue
+        for need in _of_operation(op, store, set_before, owners):
+            if not need.is_met(authorizer):
+                missing[position] = need
+                break
+            used.append(need)
+    if missing:
+        raise OperationsDenied(missing)
+    return used
+
+
+def with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:
+    """Return a transaction whose ``get-tree`` operations skip the keys that may not be read."""
+    outermost: list[bytes] = []
+    for prefix in sorted({op.key for op in command.ops if op.verb == Verb.GET_TREE}):
+        if not (outermost and prefix.startswith(outermost[-1])):
+            outermost.append(prefix)
+    hidden = [
+        (start, end or b"")
+        for prefix in outermost
+        for start, end in authorizer.hidden_below(prefix)
+    ]
+    return command._replace(hidden=tuple(hidden)) if hidden else command
+
+
+def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
+    """Remove the results of a transaction that may not be read.
+
+    A stored result may be older than the rules, and a cluster below ``HIDDEN_LEVEL`` returns whole trees.
+    """
+    is_seen = authorizer.are_readable([pair.key for pair in outcome.pairs])
+    records = [
+        found._replace(position=is_seen.count(1, 0, found.position))
+        for found in outcome.records
+        if to_read(found.record.one).is_met(authorizer)
+    ]
+    return outcome._replace(pairs=tuple(compress(outcome.pairs, is_seen)), records=tuple(records))
 
 
 def _of_operation(
@@ -255,6 +313,8 @@ def to_read(record: Record) -> Need:
 
 
 def _of_key(op: TxnOp) -> Need:
+    if op.verb == Verb.GET_TREE:
+        return Need("key", Access.LIST, op.key)
     # That a key does not exist is told to those who might create it, as in Consul.
     writes = op.verb in WRITING_VERBS or op.verb == Verb.CHECK_NOT_EXISTS
     access = Access.WRITE if writes else Access.READ

@@ -1,8 +1,12 @@
-"""The store as somebody may see it.
+"""A read-only view of the store that contains only the rows that one token may read.
 
-Every read, list, history, feed and transaction finds its rows through an engine. This one leaves out what the
-rules hide, row by row, so that no kind of read can forget to ask, and indexes are those of visible rows. A
-table that is not named here has no rows.
+Every read, list, history and feed finds its rows through an engine. The engine in this module filters them by
+the ACLs, so no read can forget to, and indexes are those of visible rows. A table that is not named here
+appears empty.
+
+A filtered view cannot tell a hidden row from a missing one. Use it to choose what to return, never to decide
+anything else: code that computes a status or skips a write authorizes the request and then reads
+``unfiltered_registry``.
 """
 
 from __future__ import annotations
@@ -13,23 +17,27 @@ from functools import partial
 from typing import Any, Final, cast
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.commands import Need, judge_operations
+from kvnode.acl.commands import Need, judge_operations, visible, with_hidden_ranges
 from kvnode.acl.rules import Access
 from kvnode.errors import PermissionDenied
 from kvnode.store import records
 from kvnode.store.change_records import decode_change_key, decode_revision_key
 from kvnode.store.control import Event, decode_event
-from kvnode.store.engine import Engine, EngineSnapshot, Row, Rows
+from kvnode.store.engine import Engine, EngineSnapshot, Row, Rows, Source
 from kvnode.store.history import Changes, Position, Revisions, changes
 from kvnode.store.records import SESSION_ID_CHARACTERS, KVPair, decode_session, key_range
+from kvnode.store.registry_reads import EachRow, Registry
 from kvnode.store.registry_records import (
     CHECK_INDEX,
     NODE_INDEX,
     SERVICE_INDEX,
+    Check,
     decode_check,
     decode_node,
     decode_service,
 )
+from kvnode.store.results import TxnOutcome
+from kvnode.store.steps import Steps
 from kvnode.store.store import Store
 from kvnode.store.txn import Txn
 from kvnode.store.view import View
@@ -48,7 +56,8 @@ def _key(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
 
 
 def _held(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
-    return authorizer.allows("key", Access.READ, raw[1 + SESSION_ID_CHARACTERS :])
+    key = raw[1 + SESSION_ID_CHARACTERS :]
+    return authorizer.allows("key", Access.LIST if authorizer.requires_list else Access.READ, key)
 
 
 def _change(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
@@ -178,6 +187,23 @@ class _Snapshot:
         self.whole.close()
 
 
+class _Registry(Registry):
+    """The visible part of the catalog."""
+
+    __slots__ = ("_whole",)
+
+    def __init__(self, source: Source, each_row: EachRow | None, whole: Registry) -> None:
+        super().__init__(source, each_row)
+        self._whole = whole
+
+    def checks_of(self, node: str, service_id: str) -> list[Check]:
+        """Return all checks that determine the health of a visible service, as Consul does.
+
+        Without a hidden check, a critical instance would appear to be passing.
+        """
+        return self._whole.checks_of(node, service_id)
+
+
 class _View(View):
     """What may be seen of one moment, for long reads."""
 
@@ -189,6 +215,23 @@ class _View(View):
         for row in View(snapshot.whole, self.meta).each_row(start, stop):
             is_seen = row is not None and _shown(snapshot.authorizer, *row) is not None
             yield row if is_seen else None
+
+    @property
+    def authorizer(self) -> Authorizer:
+        return cast("_Snapshot", self._snapshot).authorizer
+
+    def unfiltered(self) -> View:
+        """Return the same moment without the filter. It is closed together with this view."""
+        return View(cast("_Snapshot", self._snapshot).whole, self.meta)
+
+    def registry(self) -> Registry:
+        """Return the visible nodes, services and checks."""
+        return _Registry(self._snapshot, self.each_row, self.unfiltered().registry())
+
+    def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
+        """Evaluate a transaction that ``judge_transaction`` has authorized."""
+        command = with_hidden_ranges(self.authorizer, command)
+        return visible(self.authorizer, (yield from self.unfiltered().evaluating(command)))
 
 
 class _Engine:
@@ -227,7 +270,7 @@ class SeenStore(Store):
 
     def _ask(self, key: bytes) -> None:
         if not self._authorizer.allows("key", Access.READ, key):
-            raise PermissionDenied
+            raise PermissionDenied(lacks=str(Need("key", Access.READ, key)))
 
     def get(self, key: bytes) -> KVPair | None:
         """Return a key, or None.
@@ -252,6 +295,15 @@ class SeenStore(Store):
                 if allows("event", Access.READ, event.name.encode())
             ]
         )
+
+    def registry(self) -> Registry:
+        """Return the visible nodes, services and checks."""
+        return _Registry(self.engine, None, self._whole.registry())
+
+    def evaluate(self, command: Txn) -> TxnOutcome:
+        """Evaluate a transaction that ``judge_transaction`` has authorized."""
+        command = with_hidden_ranges(self._authorizer, command)
+        return visible(self._authorizer, self._whole.evaluate(command))
 
     def view(self) -> View:
         """Open a view of this moment, for reads that may be long."""
@@ -289,9 +341,34 @@ class SeenStore(Store):
         return super().as_of(key, index)
 
 
-def may_see(store: Store, need: Need) -> bool:
-    """Whether the owner of a store's view may see something that is not in the store."""
-    return not isinstance(store, SeenStore) or need.is_met(store._authorizer)
+def _authorizer_of(source: Store | View) -> Authorizer | None:
+    if isinstance(source, SeenStore):
+        return source._authorizer
+    return source.authorizer if isinstance(source, _View) else None
+
+
+def may_see(source: Store | View, need: Need) -> bool:
+    """Whether the token behind a store or view has a permission. Always true without ACLs."""
+    authorizer = _authorizer_of(source)
+    return authorizer is None or need.is_met(authorizer)
+
+
+def reads_any_below(source: Store | View, prefix: bytes) -> bool:
+    """Whether the token behind a store or view may read some key under a prefix, by its rules alone."""
+    authorizer = _authorizer_of(source)
+    return authorizer is None or authorizer.reads_any_below(prefix)
+
+
+def unreadable_prefix(prefix: bytes) -> PermissionDenied:
+    """Return the error for a token that may read no key under a prefix."""
+    return PermissionDenied(lacks=str(Need("key", Access.READ, prefix, below=True)))
+
+
+def unfiltered_registry(source: Store | View) -> Registry:
+    """Return the whole catalog behind a store or view. The caller must authorize what it reveals."""
+    if isinstance(source, SeenStore):
+        return source._whole.registry()
+    return (source.unfiltered() if isinstance(source, _View) else source).registry()
 
 
 def judge(store: Store, needs: Iterable[Need]) -> None:

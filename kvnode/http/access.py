@@ -1,46 +1,48 @@
-"""Asks the access rules for every request: what it may see, and what it may write.
+"""Enforces the ACLs for every request.
 
-Whatever a token may not see is not in the store that its reads are given (``kvnode.acl.seen``), and every
-command is judged before it is proposed (``kvnode.acl.commands``). A node may know the newest rules a moment
-late. So a command names the rules by which it was judged, and has no effect if they have changed by then
-(``store.acl.Permitted``); and nobody is refused before this node is known to be up to date.
+Reads get a store without the rows that their token may not read (``kvnode.acl.seen``). Commands are
+authorized before they are proposed (``kvnode.acl.commands``). A node may learn of an ACL change a moment
+late, so a command carries the ACL index at which it was authorized and has no effect if the ACLs have changed
+since (``store.acl.Permitted``). For the same reason a denial is final only once the node is up to date.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import partial
-from itertools import compress
 from typing import Final, NamedTuple
 
-import structlog
-
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.commands import NEEDS, Need, judge_operations, rests_on_records, to_read
-from kvnode.acl.directory import find_by_secret, rules_of
-from kvnode.acl.documents import ANONYMOUS, ANONYMOUS_ID, MANAGEMENT_ID, Grants, Token, hashed
-from kvnode.acl.rules import Access
+from kvnode.acl.commands import (
+    NEEDS,
+    Need,
+    judge_operations,
+    rests_on_records,
+    result_if_absent,
+    with_hidden_ranges,
+)
+from kvnode.acl.directory import find, find_by_secret, rules_of
+from kvnode.acl.documents import ANONYMOUS, ANONYMOUS_ID, MANAGEMENT_ID, Grants, Role, Token, hashed
 from kvnode.acl.seen import SeenStore
-from kvnode.errors import KvnodeError, PermissionDenied
+from kvnode.auth.audit import AuditLog, Caller
+from kvnode.auth.freshness import AclFreshness
+from kvnode.auth.scope import idempotency_scope
+from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.http.context import HttpSettings
 from kvnode.http.operations import ChangedSince, Listing, Watch
 from kvnode.http.query import parse_options
-from kvnode.ports import Done
-from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
+from kvnode.limits import HIDDEN_RANGES, LimitError
+from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import Permitted, read_acl_index
 from kvnode.store.commands import Command
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.results import TxnOutcome
+from kvnode.store.idempotency import SCOPE_LEVEL, Idempotent
+from kvnode.store.results import Result
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn
+from kvnode.store.txn import HIDDEN_LEVEL, Txn, Verb
 
-_LOG = structlog.get_logger("kvnode.audit")
-_CALLERS_MAX: Final = 10_000
-"""So many are remembered at a time."""
-RULES_AGE_S: Final = 30.0
-"""For how long ``?stale`` reads go by rules of which no leader has confirmed that they are the newest."""
+_CACHED_TOKENS_MAX: Final = 10_000
 
 
 def secret_of(query: bytes, in_headers: str) -> str:
@@ -48,48 +50,39 @@ def secret_of(query: bytes, in_headers: str) -> str:
     return (parse_options(query).first("token") if b"token=" in query else "") or in_headers
 
 
-class _Caller(NamedTuple):
-    """Whoever shows a secret."""
+class _Resolved(NamedTuple):
+    """A token, and everything that is derived from it until the next ACL change."""
 
     token: Token
     authorizer: Authorizer
     store: SeenStore
-    """As it may be seen."""
-
-
-def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
-    """Leave out what may not be seen of what a transaction found: in trees, or since it was judged."""
-    is_seen = authorizer.are_readable([pair.key for pair in outcome.pairs])
-    records = [
-        found._replace(position=is_seen.count(1, 0, found.position))
-        for found in outcome.records
-        if to_read(found.record.one).is_met(authorizer)
-    ]
-    return outcome._replace(pairs=tuple(compress(outcome.pairs, is_seen)), records=tuple(records))
+    scope: bytes
+    """The namespace of its idempotency keys."""
 
 
 class AccessControl:
-    """The rules of a cluster, as one node applies them."""
+    """The cluster's ACLs, as one node enforces them."""
 
-    def __init__(self, replica: ReplicaFacade, settings: HttpSettings) -> None:
-        """Know nobody yet."""
+    def __init__(
+        self,
+        replica: ReplicaFacade,
+        settings: HttpSettings,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """Begin with an empty token cache."""
         self._replica = replica
         self._default_policy = settings.acl_default_policy
         self._datacenter = settings.datacenter
-        self._lists_keys = settings.acl_enable_key_list_policy
-        self._audits_writes = settings.acl_audit == "writes"
-        self._audits = settings.acl_audit != "off"
+        self._requires_list = settings.acl_enable_key_list_policy
+        self.audit = AuditLog(settings.acl_audit)
+        self.freshness = AclFreshness(replica, clock)
         self._without = settings.acl_default_token or ANONYMOUS
-        """The secret of whoever shows none."""
+        """The secret that applies to requests without a token."""
         management = settings.acl_initial_management
         self._management = hashed(management) if management else ""
-        self._callers: dict[str, _Caller] = {}
-        """By their secrets, until any rule changes."""
+        self._callers: dict[str, _Resolved] = {}
+        """The token cache, by secret. Every ACL change empties it."""
         self._as_of = -1
-        self._noted: dict[tuple[str, str], None] = {}
-        self._time = time.monotonic
-        self._confirmed_at = float("-inf")
-        """When this node last asked whether it has everything, and it had."""
 
     # -- who asks -------------------------------------------------------------------------------------
 
@@ -109,9 +102,9 @@ class AccessControl:
             found.append(Token(MANAGEMENT_ID, self._management, "Initial Management Token", grants))
         return found
 
-    def _find(self, secret: str) -> _Caller:
+    def _find(self, secret: str) -> _Resolved:
         as_of = read_acl_index(self._replica.store.engine.get)
-        if as_of != self._as_of or len(self._callers) >= _CALLERS_MAX:
+        if as_of != self._as_of or len(self._callers) >= _CACHED_TOKENS_MAX:
             self._callers.clear()
             self._as_of = as_of
         found = self._callers.get(secret)
@@ -121,40 +114,39 @@ class AccessControl:
             raise PermissionDenied("ACL not found")
         return found
 
-    def _meet(self, key: str) -> _Caller:
+    def _meet(self, key: str) -> _Resolved:
         store = self._replica.store
         token = find_by_secret(store.engine, key)
         if token is None:
             token = next((each for each in self.built_in() if each.secret == key), None)
         if token is None:
             raise PermissionDenied("ACL not found")
-        note = partial(self._note, token) if self._default_policy == "warn" else None
-        default_allow = self._default_policy != "deny"
-        rules = rules_of(store.engine, token, self._datacenter)
-        authorizer = Authorizer(rules, default_allow=default_allow, note=note)
-        # Answers outlive the rules that they were made by, so whoever looks is another one after a change.
-        viewer = f"{token.row_id}@{self._as_of}"
-        return _Caller(token, authorizer, SeenStore(store, authorizer, viewer))
+        warns = self._default_policy == "warn"
+        authorizer = Authorizer(
+            rules_of(store.engine, token, self._datacenter),
+            default_allow=self._default_policy != "deny",
+            note=partial(self.audit.allowed_by_default, token.row_id) if warns else None,
+            requires_list=self._requires_list,
+        )
+        # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
+        seen = SeenStore(store, authorizer, f"{token.row_id}@{self._as_of}")
+        return _Resolved(token, authorizer, seen, idempotency_scope(token))
 
     def is_current(self, secret: str) -> bool:
-        """Whether a stale read may go by the rules that this node knows.
+        """Whether the local ACLs may authorize a stale read with this secret.
 
-        The token in this node's own settings cannot have been deleted: with it the data can be saved even
-        when there will be no leader any more.
+        The token in the node's own settings cannot have been deleted, so it needs no confirmation.
         """
-        is_recent = self._time() - self._confirmed_at <= RULES_AGE_S
-        return is_recent or hashed(secret or self._without) == self._management
+        return self.freshness.is_fresh or hashed(secret or self._without) == self._management
 
-    def confirm(self, done: Done[ReadView]) -> None:
-        """Make sure that this node knows the newest rules; an error when there is no leader."""
-        asked_at = self._time()
-
-        def answered(view: ReadView | None, error: KvnodeError | None) -> None:
-            if error is None:
-                self._confirmed_at = max(self._confirmed_at, asked_at)
-            done(view, error)
-
-        self._replica.read(Consistency.CONSISTENT, answered)
+    def is_management(self, secret: str) -> bool:
+        """Whether a token has the global-management policy in the local ACLs, directly or by a role."""
+        try:
+            token = self.token(secret)
+        except PermissionDenied:
+            return False
+        roles = [find(self._replica.store.engine, Role, role_id) for role_id in token.roles]
+        return any(MANAGEMENT_ID in each.grants.policies for each in (token, *roles) if each)
 
     # -- what it may do -------------------------------------------------------------------------------
 
@@ -176,69 +168,89 @@ class AccessControl:
 
         return watch._replace(has_news=has_news, patient=True)
 
-    def check(self, secret: str, needs: Iterable[Need]) -> None:
-        """Judge what is not in the store's rows.
+    def check(self, caller: Caller, needs: Iterable[Need]) -> None:
+        """Authorize the permissions that a route declares, and write them to the audit log.
 
         Raises:
-            PermissionDenied: Something is not allowed.
+            PermissionDenied: A permission is missing.
         """
-        for need in needs:
-            caller = self._find(secret)
-            need.judge(caller.authorizer)
-            if self._audits and need.access is Access.WRITE:
-                _LOG.info("access_granted", accessor=caller.token.row_id, to=str(need))
+        required = list(needs)
+        if required:
+            found = self._find(caller.secret)
+            for need in required:
+                need.judge(found.authorizer)
+            self.audit.granted(caller, found.token.row_id, required)
 
     def allows(self, secret: str, need: Need) -> bool:
         """Whether the owner of a secret may do something; raises as ``token``."""
         return need.is_met(self._find(secret).authorizer)
 
-    def check_list(self, secret: str, prefix: bytes) -> None:
-        """Judge a list of keys, where listing needs a permission of its own; raises as ``check``."""
-        if self._lists_keys:
-            Need("key", Access.LIST, prefix).judge(self._find(secret).authorizer)
+    def permit(
+        self, caller: Caller, command: Command, *, is_sure: bool
+    ) -> tuple[Command, Authorizer]:
+        """Authorize a command, and return the command to propose with the authorizer that allowed it.
 
-    def permit(self, secret: str, command: Command, *, is_sure: bool) -> tuple[Command, Authorizer]:
-        """Judge a command, and return it with a note of the rules that allowed it, and these rules.
-
-        ``is_sure``: this node is known to be up to date, so what is registered has the names that it finds.
+        ``is_sure`` means that this node has just caught up with the leader. Without it, a command whose
+        authorization depends on more than the ACLs is denied, so that the caller catches up and tries again.
 
         Raises:
-            OperationsDenied: It is a transaction, and some operations are not allowed.
-            PermissionDenied: It is not allowed.
+            OperationsDenied: Some operations of a transaction are not allowed.
+            PermissionDenied: The command is not allowed.
+            BadRequest: A transaction reads trees that the token's rules split into too many ranges.
         """
-        caller = self._find(secret)
-        inner = command.command if isinstance(command, Idempotent) else command
+        found = self._find(caller.secret)
+        once = command if isinstance(command, Idempotent) else None
+        inner = command if once is None else once.command
         store = self._replica.store
-        if not is_sure and rests_on_records(inner, store):
+        is_scoped = once is not None and store.level() >= SCOPE_LEVEL
+        # A node that has not yet applied the new level would not find a first attempt that has a scope.
+        if not is_sure and (rests_on_records(inner, store) or (once is not None and not is_scoped)):
             raise PermissionDenied
         if isinstance(inner, Txn):
-            judge_operations(caller.authorizer, inner, store)
+            used = judge_operations(found.authorizer, inner, store)
+            if store.level() >= HIDDEN_LEVEL:
+                inner = _with_hidden_ranges(found.authorizer, inner)
         else:
-            for need in NEEDS[type(inner)](inner, store):
-                need.judge(caller.authorizer)
-                if self._audits_writes:
-                    _LOG.info("access_granted", accessor=caller.token.row_id, to=str(need))
-        # While there are no rows, none can change; and a cluster on its way from version 0.1.0 has none.
-        permitted = Permitted(self._as_of, command) if self._as_of else command
-        return permitted, caller.authorizer
+            used = list(NEEDS[type(inner)](inner, store))
+            for need in used:
+                need.judge(found.authorizer)
+        if self.audit.logs_all_writes:
+            self.audit.granted(caller, found.token.row_id, used)
+        if once is not None:
+            inner = once._replace(command=inner, scope=found.scope if is_scoped else b"")
+        # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
+        return Permitted(self._as_of, inner) if self._as_of else inner, found.authorizer
 
-    # -- what is said of it ---------------------------------------------------------------------------
+    def result_if_absent(self, secret: str, command: Command) -> Result | None:
+        """Return the result of a denied command whose target does not exist; see ``acl.commands``."""
+        try:
+            authorizer = self._find(secret).authorizer
+        except PermissionDenied:
+            return None
+        store = self._replica.store
+        value = result_if_absent(authorizer, command, store)
+        return None if value is None else Result(value, store.data_index)
 
-    def refused(self, secret: str, denied: PermissionDenied) -> None:
-        """Write down that a request was refused for good."""
-        if self._audits:
-            try:
-                accessor = self.token(secret).row_id
-            except PermissionDenied:
-                accessor = ""
-            _LOG.warning("access_refused", accessor=accessor, lacks=denied.lacks or "a known token")
+    # -- the audit log --------------------------------------------------------------------------------
 
-    def _note(self, token: Token, resource: str, access: Access, name: bytes) -> None:
-        """Say once what would be refused if the default were to deny."""
-        need = Need(resource, access, name)
-        kind = (token.row_id, f"{resource}:{access.name}")
-        if kind not in self._noted:
-            if len(self._noted) >= _CALLERS_MAX:
-                self._noted.clear()
-            self._noted[kind] = None
-            _LOG.warning("access_would_be_refused", accessor=token.row_id, lacks=str(need))
+    def accessor(self, secret: str) -> str:
+        """Return the accessor ID of a token, or an empty string if the token is unknown."""
+        try:
+            return self.token(secret).row_id
+        except PermissionDenied:
+            return ""
+
+    def refused(self, caller: Caller, denied: PermissionDenied) -> None:
+        """Write a final denial to the audit log."""
+        self.audit.denied(caller, self.accessor(caller.secret), denied.lacks)
+
+
+def _with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:
+    command = with_hidden_ranges(authorizer, command)
+    if command.hidden:
+        trees = sum(op.verb == Verb.GET_TREE for op in command.ops)
+        try:
+            HIDDEN_RANGES.check(trees * len(command.hidden))
+        except LimitError as error:
+            raise BadRequest(f"{error}; read longer prefixes") from error
+    return command

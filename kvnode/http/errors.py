@@ -12,6 +12,7 @@ import structlog
 
 from kvnode import errors
 from kvnode.acl.commands import OperationsDenied
+from kvnode.auth.freshness import StaleAcls
 from kvnode.go_text import quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import Gate
@@ -78,6 +79,8 @@ def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
             return 504, f"leadership lost while committing log: {_UNKNOWN}", False
         case errors.NotNow() if unknown:
             return 504, f"{_cause(error)}: {_UNKNOWN}", False
+        case StaleAcls():
+            return 503, str(error), True
         case errors.NoLeader() if str(error) == errors.STOPPING:
             return 503, "No cluster leader: a node that is stopping was asked", True
         case errors.NoLeader() | errors.NotLeader():

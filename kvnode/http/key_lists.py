@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from kvnode.acl.seen import reads_any_below
 from kvnode.http.entries import entry_json, timed_entry_json
 from kvnode.http.items import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import json_string
@@ -18,6 +19,8 @@ Encoder = Callable[[bytes, bytes], bytes]
 """From a row, name and record, to an item of the list."""
 
 _WHOLE = Page()
+UNREADABLE: Final = "unreadable"
+"""``Listed.summary`` if the token may read no key under the prefix."""
 
 
 class Wanted(NamedTuple):
@@ -44,6 +47,9 @@ class Wanted(NamedTuple):
         """See ``lists.Question``."""
         layout = PRETTY_ARRAY if self.pretty else ARRAY
         body = Body(bytes_max, layout, "ask for a longer prefix, or for pages with ?limit")
+        # A list may start after an ACL change, so this must use the rules of its own view.
+        if not reads_any_below(view, self.prefix):
+            body.summary = UNREADABLE
         if self.page is not None:
             return body, self._walk_page(view, body, self.page)
         if self.entries:

@@ -32,10 +32,15 @@ def whole(resource: str, access: Access) -> Needs:
     return lambda _request, _store: needs
 
 
-def agent(access: Access, node: str) -> Needs:
-    """Need access to the agent of a node."""
-    needs = (Need("agent", access, node.encode("utf-8", "surrogateescape")),)
+def named(resource: str, access: Access, name: str) -> Needs:
+    """Require access to one named resource."""
+    needs = (Need(resource, access, name.encode("utf-8", "surrogateescape")),)
     return lambda _request, _store: needs
+
+
+def agent(access: Access, node: str) -> Needs:
+    """Require access to the agent of a node."""
+    return named("agent", access, node)
 
 
 OPERATOR_READ = whole("operator", Access.READ)

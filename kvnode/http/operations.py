@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, final
 
+from kvnode.auth.audit import Caller
 from kvnode.http.bodies import Upload
 from kvnode.http.lists import Listed, Question
 from kvnode.http.messages import JSON_TYPE, Response
@@ -48,6 +49,15 @@ class Request(NamedTuple):
     """Of the token that it shows; empty: of none, or nobody asks for it."""
     store: Callable[[], Store] = _no_store
     """Gives the store as the sender may see it at that moment; for routes that read it by themselves."""
+    address: str = ""
+    """The client's IP address."""
+    route: str = ""
+    """The path of the route that matched."""
+
+    @property
+    def caller(self) -> Caller:
+        """The origin of the request, for authorization and the audit log."""
+        return Caller(self.secret, self.address, self.method, self.route)
 
     @property
     def name(self) -> str:

@@ -8,19 +8,22 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.seen import judge
-from kvnode.errors import KvnodeError, PermissionDenied
+from kvnode.acl.commands import Need, visible
+from kvnode.acl.rules import Access
+from kvnode.acl.seen import judge, unreadable_prefix
+from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
+from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
 from kvnode.http import errors, idempotency
-from kvnode.http.access import AccessControl, visible
+from kvnode.http.access import AccessControl
 from kvnode.http.blocking import Blocking, Parked
 from kvnode.http.bodies import Stream
 from kvnode.http.completion import given, wait_for
 from kvnode.http.context import HttpSettings
 from kvnode.http.idempotency import Stamp
-from kvnode.http.key_lists import Wanted
+from kvnode.http.key_lists import UNREADABLE, Wanted
 from kvnode.http.lists import Listed, Lists
 from kvnode.http.messages import VARY, Refusal, Respond, Response, prettified
 from kvnode.http.needs import OPERATOR_WRITE, anybody
@@ -36,6 +39,8 @@ from kvnode.store.results import Refused, TxnOutcome
 from kvnode.store.steps import Steps
 from kvnode.store.store import Store
 from kvnode.turns import Backlog
+
+_SNAPSHOT_ROUTE: Final = "/v1/snapshot"
 
 
 def read_head(index: int, view: ReadView, options: Options, more: bytes = b"") -> bytes:
@@ -64,17 +69,27 @@ class Runner:
         self._long_answers = Backlog(settings.list_turn_s)
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
-        """Call a route's handler, do what it asks for, and wait for the answer.
+        """Authorize a request, call its route's handler, and wait for the response.
 
         Raises:
-            Refusal: The request cannot be.
-            KvnodeError: It failed.
+            Refusal: The request is invalid.
+            KvnodeError: The request failed.
         """
         if route.namespaced:
             refuse_namespace(request.headers)
             if request.options.enterprise:
                 raise Refusal(400, request.options.enterprise)
         await self.judge(route, request)
+        try:
+            return await self._handle(route, request)
+        except PermissionDenied as denied:
+            if (
+                self._access is not None and route.needs is not anybody
+            ):  # a login logs its own failure
+                self._access.refused(request.caller, denied)
+            raise
+
+    async def _handle(self, route: Route, request: Request) -> Response | Stream:
         request = request._replace(store=partial(self._store, request.secret))
         operation = route.handler(request)
         if self._access is not None and isinstance(operation, Read):
@@ -112,7 +127,7 @@ class Runner:
             if not future.done():  # the client may have hung up
                 future.set_result(response)
 
-        parked = self.start(operation, respond, stamp, request.secret)
+        parked = self.start(operation, respond, stamp, request.caller)
         try:
             return await future
         finally:
@@ -120,14 +135,15 @@ class Runner:
                 self.cancel(parked)
 
     def _store(self, secret: str) -> Store:
-        """Return the store as somebody may see it now."""
+        """Return the store, filtered by the current ACLs of a token."""
         return self._replica.store if self._access is None else self._access.store(secret)
 
     async def judge(self, route: Route, request: Request) -> None:
-        """Judge what a route needs beside the data that it reads and writes.
+        """Authorize the permissions that a route declares in addition to those for its data.
 
         Raises:
-            PermissionDenied: It is not allowed, or nobody has said what it needs.
+            PermissionDenied: A permission is missing, or the route declares none.
+            StaleAcls: The read is stale, and the node's ACLs have not been confirmed for too long.
         """
         access = self._access
         if access is None:
@@ -136,16 +152,24 @@ class Runner:
             raise PermissionDenied
         is_stale = request.options.consistency is Consistency.STALE and route.needs is not anybody
         is_old = is_stale and not access.is_current(request.secret)
-        if is_old or route.needs is OPERATOR_WRITE:  # the leader, which does it, asks for no token
-            await wait_for(access.confirm)
+        if is_old and (route.method, route.path) == ("GET", _SNAPSHOT_ROUTE):
+            # The data of a cluster without a quorum must remain recoverable. The snapshot holds nothing
+            # that was written after the token's deletion, because both are in the same log.
+            is_old = not access.is_management(request.secret)
+        if is_old:
+            await wait_for(access.freshness.confirm)
+        elif (
+            route.needs is OPERATOR_WRITE
+        ):  # the leader performs it without checking the token again
+            await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
         try:
-            access.check(request.secret, route.needs(request, self._replica.store))
+            access.check(request.caller, route.needs(request, self._replica.store))
         except PermissionDenied:  # this node may not know the newest rules
             await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
             try:
-                access.check(request.secret, route.needs(request, self._replica.store))
+                access.check(request.caller, route.needs(request, self._replica.store))
             except PermissionDenied as denied:
-                access.refused(request.secret, denied)
+                access.refused(request.caller, denied)
                 raise
 
     def _judged_again(self, route: Route, request: Request, read: Read) -> Read:
@@ -163,77 +187,90 @@ class Runner:
         judge(store, route.needs(request, self._replica.store))
         found = read.answer(store, view, options)
         if isinstance(found, Write) and found.anew is not None:
+            access = self._access
+            if access is not None and route.needs is anybody:  # bootstrap and logout
+                action = route.path.rpartition("/")[2]
+                access.audit.performed(request.caller, access.accessor(request.secret), action)
             again = self._judged_again(route, request, read)
             return Write(found.command, found.answer, found.v1, again)
         return found
 
     def start(
-        self, operation: Operation, respond: Respond, stamp: Stamp | None = None, secret: str = ""
+        self,
+        operation: Operation,
+        respond: Respond,
+        stamp: Stamp | None = None,
+        caller: Caller = ANONYMOUS_CALLER,
     ) -> Parked | None:
         """Run an operation; ``respond`` is called exactly once, in a later turn of the loop.
 
-        ``stamp`` makes a write one that is done once; ``secret`` shows whose request it is.
+        ``stamp`` makes a write one that is done once; ``caller`` is the origin of the request.
 
         Returns:
             The handle of a blocking read. When its client hangs up, give it to ``cancel``; ``respond`` is
             then not called any more.
         """
         if isinstance(operation, Read):
-            done = self._reading(operation, respond, secret)
+            done = self._reading(operation, respond, caller)
             watch = operation.watch
             if watch is not None:
                 if self._access is not None:
-                    watch = self._access.watch(secret, watch)
+                    watch = self._access.watch(caller.secret, watch)
                 return self._blocking.start(operation.options, watch, done)
             self._replica.read(operation.options.consistency, done)
         elif isinstance(operation, Write):
             command = operation.command if stamp is None else stamp(operation.command)
             if self._access is not None and operation.anew is None:
-                self._write(self._access, secret, operation, command, respond)
+                self._write(self._access, caller, operation, command, respond)
             else:
-                self._replica.write(command, self._doing(operation, respond, secret))
+                self._replica.write(command, self._doing(operation, respond, caller))
         else:
-            operation.ask(self._replica, self._doing(operation, respond, secret))
+            operation.ask(self._replica, self._doing(operation, respond, caller))
         return None
 
-    def answer_now(self, operation: Operation, respond: Respond, secret: str) -> bool:
+    def answer_now(self, operation: Operation, respond: Respond, caller: Caller) -> bool:
         """Begin to answer within this call, if it is a read that waits for nothing. False: use ``start``."""
         if not isinstance(operation, Read) or operation.watch is not None:
             return False
         view = self._replica.read_now(operation.options.consistency)
         if view is not None:
-            self._read(operation, respond, secret, view, None)
+            self._read(operation, respond, caller, view, None)
         return view is not None
 
     def _write(
-        self, access: AccessControl, secret: str, write: Write, command: Command, respond: Respond,
+        self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,
         *, is_sure: bool = False,
     ) -> None:  # fmt: skip
         """Judge a command and replicate it; again, when the rules have changed on its way.
 
         ``is_sure``: this node knows the newest rules, so a refusal is final.
         """
-        again = partial(self._write_again, access, secret, write, command, respond)
+        again = partial(self._write_again, access, caller, write, command, respond)
         try:
-            permitted, authorizer = access.permit(secret, command, is_sure=is_sure)
+            permitted, authorizer = access.permit(caller, command, is_sure=is_sure)
         except PermissionDenied as denied:
-            if is_sure:
-                access.refused(secret, denied)
-                respond(errors.refuse(denied, v1=write.v1, write=True))
-            else:
+            if not is_sure:
                 self._replica.read(Consistency.CONSISTENT, again)
+            elif (result := access.result_if_absent(caller.secret, command)) is not None:
+                self._done(write, respond, caller, result, None)
+            else:
+                access.refused(caller, denied)
+                respond(errors.refuse(denied, v1=write.v1, write=True))
             return
-        done = self._doing(write, respond, secret)
+        except BadRequest as error:
+            respond(errors.refuse(error, v1=write.v1, write=True))
+            return
+        done = self._doing(write, respond, caller)
         self._replica.write(permitted, partial(self._written, authorizer, again, done))
 
     def _write_again(
-        self, access: AccessControl, secret: str, write: Write, command: Command, respond: Respond,
+        self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,
         _view: ReadView | None, error: KvnodeError | None,
     ) -> None:  # fmt: skip
         if error is not None:
             respond(errors.refuse(error, v1=write.v1, write=False))
         else:
-            self._write(access, secret, write, command, respond, is_sure=True)
+            self._write(access, caller, write, command, respond, is_sure=True)
 
     def _written(
         self, authorizer: Authorizer, again: Done[ReadView], done: Done[Any],
@@ -254,17 +291,17 @@ class Runner:
 
     # -- completions: they must not raise into the replica ------------------------------------------
 
-    def _reading(self, read: Read, respond: Respond, secret: str) -> Done[ReadView]:
-        return lambda view, error: self._read(read, respond, secret, view, error)
+    def _reading(self, read: Read, respond: Respond, caller: Caller) -> Done[ReadView]:
+        return lambda view, error: self._read(read, respond, caller, view, error)
 
-    def _doing(self, operation: Write | Ask, respond: Respond, secret: str) -> Done[Any]:
-        return lambda value, error: self._done(operation, respond, secret, value, error)
+    def _doing(self, operation: Write | Ask, respond: Respond, caller: Caller) -> Done[Any]:
+        return lambda value, error: self._done(operation, respond, caller, value, error)
 
     def _read(
         self,
         read: Read,
         respond: Respond,
-        secret: str,
+        caller: Caller,
         view: ReadView | None,
         error: KvnodeError | None,
     ) -> None:
@@ -274,35 +311,35 @@ class Runner:
             if view is None:
                 view = given(view, error)
             access = self._access
-            if access is not None and _is_stale(options) and not access.is_current(secret):
-                access.confirm(self._reading(read, respond, secret))
+            if access is not None and _is_stale(options) and not access.is_current(caller.secret):
+                access.freshness.confirm(self._reading(read, respond, caller))
                 return
             if 0 < options.max_stale_ms < view.last_contact_ms:
                 # Too old: the leader answers instead, as if staleness had not been allowed.
-                self.start(read.fresh(), respond, None, secret)
+                self.start(read.fresh(), respond, None, caller)
                 return
-            store = self._store(secret)
+            store = self._store(caller.secret)
             found = read.answer(store, view, options)
             if isinstance(found, Found):
                 response = _found(read, view, found)
             elif isinstance(found, Listing):
-                if self._access is not None and isinstance(found.wanted, Wanted):
-                    self._access.check_list(secret, found.wanted.prefix)
-                done = partial(self._listed, read, found, view, respond)
-                find = partial(self._store, secret) if found.store is None else None
+                if access is not None and isinstance(found.wanted, Wanted):
+                    judge(store, [Need("key", Access.LIST, found.wanted.prefix)])
+                done = partial(self._listed, read, found, view, respond, caller)
+                find = partial(self._store, caller.secret) if found.store is None else None
                 self._lists.build(found.store or store, found.wanted, done, find)
                 return
             elif isinstance(found, Response):
                 response = found
             else:
-                self.start(found, respond, None, secret)
+                self.start(found, respond, None, caller)
                 return
         except PermissionDenied as denied:
             if options.consistency is Consistency.STALE:  # this node may not know the newest rules
-                self.start(read.fresh(), respond, None, secret)
+                self.start(read.fresh(), respond, None, caller)
                 return
             if self._access is not None:
-                self._access.refused(secret, denied)
+                self._access.refused(caller, denied)
             response = errors.refuse(denied, v1=read.v1, write=False)
         except Exception as problem:  # noqa: BLE001  # whatever it is, it is the answer
             response = errors.refuse(problem, v1=read.v1, write=False)
@@ -314,9 +351,15 @@ class Runner:
         listing: Listing,
         view: ReadView,
         respond: Respond,
+        caller: Caller,
         listed: Listed | None,
         error: Exception | None,
     ) -> None:
+        access, wanted = self._access, listing.wanted
+        if access is not None and isinstance(error, PermissionDenied):
+            access.refused(caller, error)
+        elif access and listed and listed.summary == UNREADABLE and isinstance(wanted, Wanted):
+            access.refused(caller, unreadable_prefix(wanted.prefix))
         try:
             found = listing.answer(given(listed, error))
             response = _found(read, view, found) if isinstance(found, Found) else found
@@ -328,7 +371,7 @@ class Runner:
         self,
         operation: Write | Ask,
         respond: Respond,
-        secret: str,
+        caller: Caller,
         value: Any,
         error: KvnodeError | None,
     ) -> None:
@@ -338,7 +381,7 @@ class Runner:
                 response = errors.refuse(error, v1=operation.v1, write=writes)
             elif isinstance(operation, Write) and isinstance(value.value, Refused):
                 if operation.anew is not None:
-                    self.start(operation.anew, respond, None, secret)
+                    self.start(operation.anew, respond, None, caller)
                     return
                 response = errors.refuse_write(value.value, operation.command, v1=operation.v1)
             else:

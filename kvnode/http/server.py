@@ -132,6 +132,8 @@ class HttpServer:
             handshakes_max=self._settings.handshakes_max,
         )
         self._hub.start()
+        if self._access is not None:
+            self._access.freshness.start(asyncio.get_running_loop())
 
     def turn_away(self) -> None:
         """Answer as before, and end each connection with its next answer: this node is about to stop."""
@@ -141,6 +143,8 @@ class HttpServer:
         """Stop listening, finish requests in progress for half of ``shutdown_s``, then cut the rest."""
         if self._server is None:
             return
+        if self._access is not None:
+            self._access.freshness.stop()
         self._server.close()
         if self._hub.closing and self._hub.connections:
             await asyncio.sleep(_UNDER_WAY_S)

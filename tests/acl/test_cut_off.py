@@ -2,33 +2,17 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
+from kvnode.auth import freshness
 from kvnode.errors import NoLeader
-from kvnode.http import access
 from tests.acl.conftest import MANAGEMENT, Ruled
 
 PATHS = ("/v1/kv/a/x?stale", "/v1/kv/a/?stale&recurse", "/v1/catalog/nodes?stale")
 
 
-@pytest.fixture
-def passed(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Seconds that have passed for the access rules, beside those of the test."""
-    found = [0.0]
-    before = access.AccessControl.is_current
-
-    def is_current(self: access.AccessControl, secret: str) -> bool:
-        self._time = lambda: time.monotonic() + found[0]
-        return before(self, secret)
-
-    monkeypatch.setattr(access.AccessControl, "is_current", is_current)
-    return found
-
-
 async def test_a_node_without_a_leader_believes_in_tokens_for_a_limited_time(
-    ruled: Ruled, passed: list[float]
+    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The bound that docs/security.md states."""
     await ruled.ask("PUT", "/v1/kv/a/x", b"1")
@@ -38,11 +22,10 @@ async def test_a_node_without_a_leader_believes_in_tokens_for_a_limited_time(
     async def ask(path: str, secret: str = secret) -> int:
         return int((await ruled.ask("GET", path, secret=secret)).status)
 
+    manager = (await ruled.make("token", Policies=[{"Name": "global-management"}]))["SecretID"]
+    ruled.node.replica.read_error = NoLeader()  # before the node has served any stale read
     assert [await ask(path) for path in PATHS] == [200] * 3
-    ruled.node.replica.read_error = NoLeader()
-    passed[0] += access.RULES_AGE_S - 5
-    assert [await ask(path) for path in PATHS] == [200] * 3
-    passed[0] += 10
+    monkeypatch.setattr(freshness, "OUTAGE_S", -freshness.REFRESH_S)
     assert [await ask(path) for path in (*PATHS, "/v1/snapshot?stale")] == [500] * 4
     for path in ("self", "services", "checks", "members"):
         assert await ask(f"/v1/agent/{path}") == 200, (
@@ -50,5 +33,11 @@ async def test_a_node_without_a_leader_believes_in_tokens_for_a_limited_time(
         )
     assert await ask("/v1/status/leader?stale") == 200
     assert await ask("/v1/snapshot?stale", MANAGEMENT) == 200, "the last way to save the data"
+    assert await ask("/v1/snapshot?stale", manager) == 200
+    assert await ask(PATHS[0], manager) == 500, "only the snapshot is exempt"
+    rejected = await ruled.ask("GET", "/v1/snapshot?stale", secret=secret)
+    assert rejected.body.startswith(b"No cluster leader")
+    assert b"global-management" in rejected.body
+    monkeypatch.setattr(freshness, "OUTAGE_S", 30.0)
     ruled.node.replica.read_error = None
     assert [await ask(path) for path in PATHS] == [200] * 3

@@ -9,9 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.commands import NEEDS, OperationsDenied, judge_operations
+from kvnode.acl.commands import NEEDS, OperationsDenied, judge_operations, visible
 from kvnode.acl.rules import Access, Rule
-from kvnode.http.access import visible
 from kvnode.replica.facade import Consistency
 from kvnode.store import registry_reads
 from kvnode.store.registry import Register

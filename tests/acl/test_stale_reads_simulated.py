@@ -8,6 +8,8 @@ from typing import Any, cast
 import pytest
 
 from kvnode.acl.documents import KINDS, Token, hashed, token_rows
+from kvnode.auth import freshness
+from kvnode.auth.audit import Caller
 from kvnode.http import access
 from kvnode.http.acl.rows import rows_of
 from kvnode.http.context import HttpSettings
@@ -33,8 +35,8 @@ class Door:
     def __init__(self, machine: Machine) -> None:
         settings = HttpSettings(acl_enabled=True, acl_default_policy="allow", acl_audit="off")
         self._clock = machine.clock
-        control = access.AccessControl(machine.replica, settings)
-        control._time = machine.clock.time
+        control = access.AccessControl(machine.replica, settings, machine.clock.time)
+        control.freshness.start(machine.clock)
         self._runner = Runner(
             machine.replica, cast("Any", None), cast("Any", None), settings, control
         )
@@ -48,7 +50,7 @@ class Door:
             self.answers.append((asked_at, response.status == 200))
 
         read = Read(parse_options(b"stale"), lambda *_: Response(200, b"", b""))
-        self._runner.start(read, respond, None, SECRET)
+        self._runner.start(read, respond, None, Caller(SECRET))
 
 
 class History:
@@ -131,7 +133,26 @@ def play(seed: int) -> tuple[int, int]:
 def test_nobody_is_let_in_by_old_rules_for_longer_than_stated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(access, "RULES_AGE_S", AGE_S)
+    monkeypatch.setattr(freshness, "OUTAGE_S", AGE_S - freshness.REFRESH_S)
     late, refused = map(sum, zip(*map(play, range(SEEDS)), strict=True))
     assert late, "no node was behind"
     assert refused, "no node heard of a deletion"
+
+
+def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage() -> None:
+    cluster = Cluster(3)
+    for machine in cluster.machines:
+        machine.level = LEVEL
+    leader = cluster.found().led_by(0)
+    cluster.ask(leader, RaiseLevel(LEVEL))
+    cluster.ask(leader, AclWrite(0, tuple(token_rows(TOKEN))))
+    doors = [Door(machine) for machine in cluster.machines]
+    cluster.run(3.9)
+    for machine in cluster.machines:
+        cluster.isolate(machine)
+    for wait_s in (freshness.OUTAGE_S - 0.1, freshness.REFRESH_S + 0.2):
+        cluster.run(wait_s)
+        for door in doors:
+            door.ask()
+    cluster.run(10)
+    assert [[served for _, served in door.answers] for door in doors] == [[True, False]] * 3

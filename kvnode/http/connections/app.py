@@ -568,7 +568,10 @@ def _seen(
     """Return a request as the routes see it."""
     _, path, query = found
     secret = _secret_of(request, query)
-    return Request(request.method, path, query, request.headers, body, upload, found.rest, secret)
+    return Request(
+        request.method, path, query, request.headers, body, upload, found.rest, secret,
+        address=request.remote or "", route=found.route.path,
+    )  # fmt: skip
 
 
 def _secret_of(request: web.BaseRequest, query: bytes) -> str:

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from email.utils import formatdate
 from typing import Final, cast
 
+from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
 from kvnode.errors import Overloaded
 from kvnode.http import errors, idempotency
 from kvnode.http.access import secret_of
@@ -227,6 +228,7 @@ class Connection(asyncio.Protocol):
     """
 
     __slots__ = (
+        "_address",
         "_blocked",
         "_buffer",
         "_consuming",
@@ -294,6 +296,8 @@ class Connection(asyncio.Protocol):
         """The client lacks a required certificate or is restricted, so the aiohttp server must check it."""
         self.client = ""
         """Its address, where single clients have limits and this connection counts."""
+        self._address = ""
+        """The client's address for the audit log, looked up by the first request that needs it."""
         self._transport: asyncio.Transport = cast("asyncio.Transport", None)
 
     # --- what the transport calls ----------------------------------------------------------
@@ -548,9 +552,12 @@ class Connection(asyncio.Protocol):
             return
         path, _, query = target.partition(b"?")
         try:
-            secret = secret_of(query, facts.secret) if hub.settings.acl_enabled else ""
+            caller = ANONYMOUS_CALLER
+            if hub.settings.acl_enabled:
+                self._address = self._address or address_of(self._transport)
+                caller = Caller(secret_of(query, facts.secret), self._address, method, label)
             if hub.clients is not None:
-                hub.clients.admit(self.client, secret, write=self._write_in_progress)
+                hub.clients.admit(self.client, caller.secret, write=self._write_in_progress)
             operation = kv.parse(method, path, query, body, hub.settings)
             if isinstance(operation, Response):
                 exchange.respond(operation)
@@ -565,10 +572,10 @@ class Connection(asyncio.Protocol):
             if b"pretty" in query and parse_options(query).pretty:
                 respond = exchange.respond_prettified
             is_alone = gate.requests == 1 and not hub.batches.is_due
-            if is_alone and hub.runner.answer_now(operation, respond, secret):
+            if is_alone and hub.runner.answer_now(operation, respond, caller):
                 hub.batches.begin()  # whoever else comes in this turn takes the usual way
             else:
-                exchange.parked = hub.runner.start(operation, respond, stamp, secret)
+                exchange.parked = hub.runner.start(operation, respond, stamp, caller)
         except Exception as error:  # a bug must cost one request, not the connection
             if exchange.response is not None:
                 raise  # the answer itself could not be sent

@@ -7,6 +7,9 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from kvnode.acl.commands import Need, to_read
+from kvnode.acl.rules import Access
+from kvnode.acl.seen import may_see, unfiltered_registry
 from kvnode.http.items import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import (
     JSON_TYPE,
@@ -17,7 +20,7 @@ from kvnode.http.messages import (
     dump_json,
     json_answer,
 )
-from kvnode.http.operations import Listing
+from kvnode.http.operations import Listing, Request
 from kvnode.http.registry.filters import Filter
 from kvnode.http.registry.registry_json import agent_check_json, agent_service_json
 from kvnode.store.registry_reads import Registry
@@ -55,10 +58,22 @@ def _is_own(service: Service) -> bool:
     return fold(service.service_id) != fold(MEMBER_SERVICE)
 
 
-def services(asked: Asked, registry: Registry) -> Iterator[tuple[str, Any] | None]:
+def service_needs(node: str, access: Access, request: Request, store: Store) -> Iterator[Need]:
+    """Require access to the service whose ID is in the path, so that it is not reported as missing."""
+    found = store.registry().service(node, request.rest.decode("utf-8", "surrogateescape"))
+    if found is not None:
+        yield Need("service", access, found.name.encode())
+
+
+def name_needs(request: Request, _store: Store) -> Iterator[Need]:
+    """Require read on the service whose name is in the path."""
+    yield Need("service", Access.READ, request.rest)
+
+
+def services(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's services."""
     found = {}
-    for service in registry.each_service(asked.node):
+    for service in view.registry().each_service(asked.node):
         if service is not None and _is_own(service):
             found[service.service_id] = service
         yield None
@@ -66,11 +81,12 @@ def services(asked: Asked, registry: Registry) -> Iterator[tuple[str, Any] | Non
         yield name, agent_service_json(service) | {"Datacenter": asked.datacenter}
 
 
-def checks(asked: Asked, registry: Registry) -> Iterator[tuple[str, Any] | None]:
+def checks(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's checks."""
     found = {}
-    for check in registry.each_check(asked.node):
-        if check is not None and check.check_id != MEMBER_CHECK:
+    # Unlike in the catalog, reading a service's check here does not require access to the node.
+    for check in unfiltered_registry(view).each_check(asked.node):
+        if check is not None and check.check_id != MEMBER_CHECK and may_see(view, to_read(check)):
             found[check.check_id] = check
         yield None
     for name, check in sorted(found.items()):

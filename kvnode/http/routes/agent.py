@@ -19,7 +19,7 @@ from prometheus_client import CollectorRegistry
 from kvnode import __version__
 from kvnode.acl.commands import Need
 from kvnode.acl.rules import Access
-from kvnode.acl.seen import may_see
+from kvnode.acl.seen import may_see, unfiltered_registry
 from kvnode.build import is_compiled
 from kvnode.errors import KvnodeError
 from kvnode.http import metrics, needs
@@ -370,7 +370,7 @@ class AgentRoutes:
 
 def _count_registered(name: str, view: View) -> tuple[int, Items]:
     """Count what is registered with a node, besides what every node has."""
-    registry = view.registry()
+    registry = unfiltered_registry(view)
 
     def counts() -> Iterator[tuple[str, int] | None]:
         monitors = ttls = checks = services = 0

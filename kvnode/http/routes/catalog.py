@@ -112,13 +112,13 @@ def _names(registry: Registry, asked: Asked) -> Iterator[tuple[str, list[str]] |
         if service is None:
             continue
         its_node = fitting.get(fold(service.node))
+        if its_node is None and asked.node_meta:
+            continue
+        # A hidden node does not hide the names of its services. A filter sees it without any data.
         if its_node is None:
-            # Its node may be hidden by access rules, which hides nothing of a service's name.
-            is_wanted = not asked.node_meta and asked.wanted is None
-        else:
-            shown = Instance(its_node, service, ())
-            is_wanted = asked.wanted is None or asked.wanted(instance_json(shown, asked.datacenter))
-        if is_wanted:
+            its_node, service = Node("", "", ""), service._replace(node="")
+        shown = Instance(its_node, service, ())
+        if asked.wanted is None or asked.wanted(instance_json(shown, asked.datacenter)):
             found.setdefault(service.name, {}).update(dict.fromkeys(service.tags))
     for name, tags in sorted(found.items()):
         yield name, list(tags)

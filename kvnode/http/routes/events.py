@@ -18,6 +18,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
 
+from kvnode.acl.seen import unfiltered_registry
 from kvnode.http.context import HttpSettings
 from kvnode.http.items import ARRAY, Body
 from kvnode.http.lists import Listed
@@ -150,7 +151,7 @@ class _Wanted:
 
         def steps() -> Iterator[int]:
             index = _NO_EVENT
-            for event in _meant(self.events, self.node, view.registry()):
+            for event in _meant(self.events, self.node, unfiltered_registry(view)):
                 if event is not None:
                     body.add(dump_json(_document(event[:6], event.fired_at)))
                     index = _index(event)
@@ -162,7 +163,7 @@ class _Wanted:
     def index_at_once(self, store: Store) -> int | None:
         """Return the index of the list; None: it takes too long to find out."""
         with closing(store.view()) as view:
-            steps = _meant(reversed(self.events), self.node, view.registry())
+            steps = _meant(reversed(self.events), self.node, unfiltered_registry(view))
             for number, event in enumerate(steps):
                 if event is not None:
                     return _index(event)

@@ -33,6 +33,9 @@ from contextlib import aclosing
 from functools import partial
 from typing import Final, NamedTuple
 
+from kvnode.acl.commands import Need
+from kvnode.acl.rules import Access
+from kvnode.acl.seen import judge, reads_any_below, unreadable_prefix
 from kvnode.errors import Compacted, InvariantBroken, NotNow, PermissionDenied
 from kvnode.http import errors
 from kvnode.http.bodies import EVENT_STREAM_HEAD, Stream
@@ -145,7 +148,8 @@ class Feeds:
             raise Refusal(400, options.enterprise)
         if len(prefix) > self.settings.key_bytes_max:
             raise Refusal(400, errors.key_too_long(len(prefix), self.settings))
-        feed = _Feed(self, request.store, prefix, _parse_point(request, options))
+        store = partial(_authorized_store, request.store, prefix)
+        feed = _Feed(self, store, prefix, _parse_point(request, options))
         await feed.open(options)
         head = EVENT_STREAM_HEAD + b"X-Kvnode-Index: %d\r\n" % feed.position.index
         return Stream(200, head, feed.chunks(), endless=True)
@@ -232,6 +236,19 @@ class Feeds:
 
             self.replica.read(Consistency.CONSISTENT, done)
         return await asyncio.shield(self._confirming)
+
+
+def _authorized_store(current: Callable[[], Store], prefix: bytes) -> Store:
+    """Return the store for the next read of a feed, which reveals the same key names as a list.
+
+    Raises:
+        PermissionDenied: The token may not list the prefix, or may read no key under it.
+    """
+    store = current()
+    judge(store, [Need("key", Access.LIST, prefix)])
+    if not reads_any_below(store, prefix):
+        raise unreadable_prefix(prefix)
+    return store
 
 
 def _parse_point(request: Request, options: Options) -> Point | None:

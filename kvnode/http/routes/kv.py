@@ -14,12 +14,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvnode.acl.seen import unreadable_prefix
 from kvnode.go_text import format_duration, quote
 from kvnode.http import errors, session_ids
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import entry_json, revisions_json, timed_entry_json
 from kvnode.http.golang import encode_query
-from kvnode.http.key_lists import IndexOf, Wanted
+from kvnode.http.key_lists import UNREADABLE, IndexOf, Wanted
 from kvnode.http.lists import Listed
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Refusal, Response
 from kvnode.http.needs import by_data
@@ -68,6 +69,8 @@ _RAW_TYPE: Final = (
     b"Content-Security-Policy: sandbox\r\n"
 )
 """A stored page must not run as one."""
+_DENIED_HEAD: Final = b"X-Kvnode-Denied: prefix\r\n"
+"""Marks a list that is empty because of the token's rules. Consul's clients expect 404 or 200, not 403."""
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 _OWN_WRITE_HEAD: Final = TEXT_TYPE + b"X-Kvnode-Index: %d\r\n"
 _PLAIN: Final = {query: parse_options(query) for query in (b"", b"consistent", b"stale")}
@@ -368,14 +371,17 @@ def _list(
 
 
 def _listed(v1: bool, wanted: Wanted, listed: Listed) -> Found:
-    index, body, head = listed.index, listed.body, JSON_TYPE
+    denied = _DENIED_HEAD if listed.summary == UNREADABLE else b""
+    if denied and not v1:
+        raise unreadable_prefix(wanted.prefix)
+    index, body, head = listed.index, listed.body, denied + JSON_TYPE
     if wanted.page is not None:
-        head = extensions.next_after(listed.next_after) + JSON_TYPE
+        head = extensions.next_after(listed.next_after) + head
         if not v1:
             head += b"X-Kvnode-Index: %d\r\n" % (index or 1)
     elif v1 and not listed.count and (wanted.entries or wanted.prefix):
         # The empty prefix has an empty list of names, and no entries.
-        return Found(index, b"", b"", 404)
+        return Found(index, b"", denied, 404)
     return Found(index, body if v1 or body.endswith(b"\n") else body + b"\n", head)
 
 

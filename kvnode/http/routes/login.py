@@ -102,19 +102,21 @@ class LoginRoutes:
 
     async def login(self, request: Request) -> Response:
         """Get a token for an identity."""
-        try:
-            return await self._log_in(request)
-        except PermissionDenied as denied:
-            self._access.refused(request.secret, denied)
-            raise
-
-    async def _log_in(self, request: Request) -> Response:
         members = bodies.read_members(request.body, "Login")
         try:
             name, bearer = members.text("AuthMethod"), members.text("BearerToken")
             meta = members.typed("Meta", dict, "map[string]string") or {}
         except ValueError as error:
             raise bodies.failed("Login", error) from error
+        try:
+            return await self._log_in(request, name, bearer, meta)
+        except (PermissionDenied, Refusal) as error:
+            self._access.audit.login_failed(request.caller, name, error)
+            raise
+
+    async def _log_in(
+        self, request: Request, name: str, bearer: str, meta: dict[str, Any]
+    ) -> Response:
         await catch_up(self._replica)
         method = find(self._replica.store.engine, AuthMethod, name)
         if method is None:
@@ -124,12 +126,13 @@ class LoginRoutes:
         while True:
             engine = self._replica.store.engine
             if find(engine, AuthMethod, name) != method:
-                return await self._log_in(request)  # it trusts others by now, or is gone
+                return await self._log_in(request, name, bearer, meta)  # it changed meanwhile
             token = self._grant(new_token(secret), method, identity, meta)
             removals = tuple(ended(engine, datetime.now(UTC), token.row_id))
             command = AclWrite(read_acl_index(engine.get), tuple(token_rows(token)), removals)
             result = await wait_for(partial(self._replica.write, command))
             if not isinstance(result.value, Refused):
+                self._access.audit.logged_in(request.caller, token.row_id, name, identity.variables)
                 shown = token_json(engine, at(token, result.index), secret)
                 return json_answer(shown)
             await catch_up(self._replica)

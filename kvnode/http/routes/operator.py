@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.acl.rules import Access
+from kvnode.acl.seen import unfiltered_registry
 from kvnode.errors import BadRequest
 from kvnode.go_json import Members, load
 from kvnode.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
@@ -416,7 +417,7 @@ def _last_index(member: MemberStatus, status: Status) -> int:
 
 
 def _count_usage(view: View) -> tuple[int, Items]:
-    registry = view.registry()
+    registry = unfiltered_registry(view)
     connect = ("connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway",
                "terminating-gateway", "api-gateway")  # fmt: skip
 

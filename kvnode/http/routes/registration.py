@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
+from kvnode.acl.rules import Access
+from kvnode.acl.seen import unfiltered_registry
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.errors import BadRequest
 from kvnode.go_text import quote
@@ -20,7 +22,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.golang import FALSE, TRUE
 from kvnode.http.items import Document, Items
 from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, json_answer
-from kvnode.http.needs import by_data
+from kvnode.http.needs import Needs, by_data, named
 from kvnode.http.operations import REGISTRY, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import DC, FILTER, FLAG, PRETTY, WAIT, Parameter
 from kvnode.http.query import Options
@@ -40,7 +42,7 @@ from kvnode.store.store import Store
 from kvnode.store.view import View
 
 Shown = Callable[[Asked, Registry], Response | Listing]
-Members = Callable[[Asked, Registry], Iterator[Any]]
+Members = Callable[[Asked, View], Iterator[Any]]
 """Yields names with what they stand for, and None where others may run."""
 
 _DONE: Final = Response(200, VARY)
@@ -91,14 +93,27 @@ class RegistrationRoutes:
             self._list("health/service/id/", agent_lists.health_of_id, SERVICE, _FORMAT),
             self._list("health/service/name/", agent_lists.health_of_name, SERVICE, _FORMAT),
         )
-        return tuple([route._replace(namespaced=True, needs=by_data) for route in declared])
+        by_id = partial(agent_lists.service_needs, self._node)
+        needs: dict[str, Needs] = {
+            service: partial(by_id, Access.READ),
+            service + "maintenance/": partial(by_id, Access.WRITE),
+            "/v1/agent/maintenance": named("node", Access.WRITE, self._node),
+            "/v1/agent/health/service/id/": partial(by_id, Access.READ),
+            "/v1/agent/health/service/name/": agent_lists.name_needs,
+        }
+        return tuple(
+            [
+                each._replace(namespaced=True, needs=needs.get(each.path, by_data))
+                for each in declared
+            ]
+        )
 
     # -- reads ----------------------------------------------------------------------------------------
 
     def _local(
         self,
         options: Options,
-        answer: Callable[[Registry], Response | Write | Listing],
+        answer: Callable[[Store], Response | Write | Listing],
         watch: Watch | None = None,
     ) -> Read:
         """Read this node's own state, without a leader, once it has what was written through this node."""
@@ -106,12 +121,12 @@ class RegistrationRoutes:
         return Read(local, partial(self._look, answer), watch)
 
     def _look(
-        self, answer: Callable[[Registry], Response | Write | Listing],
+        self, answer: Callable[[Store], Response | Write | Listing],
         store: Store, _view: ReadView, options: Options,
     ) -> Response | Write | Read | Listing:  # fmt: skip
         if store.data_index < self._written and options.consistency is Consistency.STALE:
             return Read(options.fresh(), partial(self._look, answer))
-        return answer(store.registry())
+        return answer(store)
 
     def _list(self, path: str, document: Shown, item: Field, parameter: Parameter) -> Route:
         """Declare a route that shows what its function returns, and is described by its docstring."""
@@ -120,7 +135,8 @@ class RegistrationRoutes:
         return Route("GET", f"/v1/agent/{path}", handler, (parameter, PRETTY), summary=summary)
 
     def _show(self, document: Shown, item: Field, request: Request) -> Read:
-        return self._local(request.options, partial(document, self._asked(item, request)))
+        asked = self._asked(item, request)
+        return self._local(request.options, lambda store: document(asked, store.registry()))
 
     def _long_list(self, path: str, members: Members, item: Field) -> Route:
         """Declare a route that shows an object with thousands of members."""
@@ -132,14 +148,14 @@ class RegistrationRoutes:
         asked, options = self._asked(item, request), request.options
 
         def read(view: View) -> tuple[int, Items]:
-            shown = Items(members(asked, view.registry()), named=True)
+            shown = Items(members(asked, view), named=True)
             return 0, shown if asked.wanted is None else shown.kept(asked.wanted)
 
         listing = Listing(
             Document((members, options.first("filter")), read, options.pretty),
             lambda listed: Response(200, VARY + JSON_TYPE, listed.body),
         )
-        return self._local(options, lambda _registry: listing)
+        return self._local(options, lambda _store: listing)
 
     def _asked(self, item: Field, request: Request) -> Asked:
         options = request.options
@@ -165,7 +181,9 @@ class RegistrationRoutes:
                 return agent_lists.is_another(asked, known, store.registry())
 
             watch = Watch(REGISTRY, b"", True, has_news, patient=True)
-        return self._local(options, partial(agent_lists.service, asked), watch)
+        return self._local(
+            options, lambda store: agent_lists.service(asked, store.registry()), watch
+        )
 
     # -- writes ---------------------------------------------------------------------------------------
 
@@ -270,7 +288,8 @@ class RegistrationRoutes:
             )
             write = self._write(Register(self._node, checks=(check,)))
 
-        def look(registry: Registry) -> Response | Write:
+        def look(store: Store) -> Response | Write:
+            registry = unfiltered_registry(store)  # the route requires write access
             if service_id and registry.service(self._node, service_id) is None:
                 raise Refusal(404, f"No service registered with ID {quote(service_id)}")
             is_enabled = registry.check(self._node, check_id) is not None

@@ -1,0 +1,90 @@
+"""The audit log: denied requests, granted writes and logins, with the client address and the route."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+import structlog
+
+from kvnode.acl.commands import Need
+from kvnode.acl.rules import Access
+
+_LOG = structlog.get_logger("kvnode.audit")
+_ADMINISTRATIVE: Final = frozenset({"acl", "agent", "keyring", "operator", "query"})
+"""Writes to these resources are logged unless the audit log is off."""
+_FIELD_CHARACTERS_MAX: Final = 1024
+"""Longer fields are truncated, because clients control their length."""
+_WARNINGS_MAX: Final = 10_000
+"""Number of remembered ``access_would_be_refused`` events, which are not repeated."""
+
+
+class Caller(NamedTuple):
+    """The origin of a request."""
+
+    secret: str = ""
+    """The token's secret, or empty if the request has no token."""
+    address: str = ""
+    """The IP address at the other end of the connection."""
+    method: str = ""
+    route: str = ""
+    """The route's path without the key or ID that follows it, which could be a secret."""
+
+
+ANONYMOUS_CALLER: Final = Caller()
+"""Stands for every request when ACLs are disabled."""
+
+
+class AuditLog:
+    """Writes audit events at the level of the ``acl_audit`` setting."""
+
+    def __init__(self, level: str) -> None:
+        """Take the level: ``off``, ``refused`` or ``writes``."""
+        self._is_on = level != "off"
+        self.logs_all_writes: Final = level == "writes"
+        self._warned: set[tuple[str, str, Access]] = set()
+
+    def granted(self, caller: Caller, accessor: str, needs: Iterable[Need]) -> None:
+        """Log one event for each distinct write permission that a request has used."""
+        for need in dict.fromkeys(needs):
+            is_wanted = self.logs_all_writes or need.resource in _ADMINISTRATIVE
+            if need.access is Access.WRITE and is_wanted:
+                self.performed(caller, accessor, str(need))
+
+    def performed(self, caller: Caller, accessor: str, action: str, **fields: str) -> None:
+        """Log that a request was allowed to perform an action."""
+        if self._is_on:
+            _LOG.info("access_granted", **_fields(caller, accessor=accessor, to=action, **fields))
+
+    def denied(self, caller: Caller, accessor: str, lacks: str, **fields: str) -> None:
+        """Log a denied request. ``accessor`` is empty if the token is unknown."""
+        if self._is_on:
+            fields = _fields(caller, accessor=accessor, lacks=lacks or "a known token", **fields)
+            _LOG.warning("access_refused", **fields)
+
+    def logged_in(
+        self, caller: Caller, accessor: str, method: str, identity: Mapping[str, str]
+    ) -> None:
+        """Log a successful login with the new token's accessor and the identity's mapped claims."""
+        claims = " ".join(f"{name}={value}" for name, value in sorted(identity.items()))
+        self.performed(caller, accessor, "login", auth_method=method, identity=claims)
+
+    def login_failed(self, caller: Caller, method: str, error: Exception) -> None:
+        """Log a rejected login. The bearer token is not logged."""
+        lacks = getattr(error, "lacks", "") or "a valid bearer token"
+        self.denied(caller, "", lacks, auth_method=method, reason=str(error))
+
+    def allowed_by_default(self, accessor: str, resource: str, access: Access, name: bytes) -> None:
+        """Warn, once for each token and kind of access, that a default policy of deny would reject it."""
+        kind = (accessor, resource, access)
+        if kind not in self._warned:
+            if len(self._warned) >= _WARNINGS_MAX:
+                self._warned.clear()
+            self._warned.add(kind)
+            lacks = str(Need(resource, access, name))[:_FIELD_CHARACTERS_MAX]
+            _LOG.warning("access_would_be_refused", accessor=accessor, lacks=lacks)
+
+
+def _fields(caller: Caller, **fields: str) -> dict[str, str]:
+    fields |= {"client": caller.address, "route": f"{caller.method} {caller.route}"}
+    return {name: value[:_FIELD_CHARACTERS_MAX] for name, value in fields.items()}

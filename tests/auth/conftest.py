@@ -1,0 +1,32 @@
+"""A node with ACLs in this process."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from kvnode.http.completion import wait_for
+from kvnode.levels import LEVEL
+from kvnode.store.control import RaiseLevel
+from tests.acl.conftest import MANAGEMENT, Ruled, ruled
+from tests.http.conftest import Start, start
+
+__all__ = ["ruled", "start"]
+
+
+async def start_with_acls(start: Start, **settings: object) -> Ruled:
+    return Ruled(
+        await start(
+            acl_enabled=True,
+            acl_default_policy="deny",
+            acl_initial_management=MANAGEMENT,
+            **settings,
+        )
+    )
+
+
+async def finalize_upgrade(ruled: Ruled) -> None:
+    await wait_for(partial(ruled.node.replica.write, RaiseLevel(LEVEL)))
+
+
+async def secret_for(ruled: Ruled, rules: str) -> str:
+    return str((await ruled.token(rules))["SecretID"])

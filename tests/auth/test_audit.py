@@ -1,0 +1,90 @@
+"""The audit log names the token, the permission, the client address and the route."""
+
+from __future__ import annotations
+
+import json
+import time
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from structlog.testing import capture_logs
+
+from tests.auth.conftest import start_with_acls
+
+
+def audited(lines: list[dict]) -> list[tuple[str, str, str]]:
+    lines = [line for line in lines if line["event"].startswith("access_")]
+    assert {line["client"] for line in lines} <= {"127.0.0.1"}
+    return [(line["event"], line["route"], line.get("to") or line["lacks"]) for line in lines]
+
+
+def txn(*keys: str) -> bytes:
+    return json.dumps([{"KV": {"Verb": "set", "Key": key}} for key in keys]).encode()
+
+
+@pytest.mark.parametrize("fast_path", [True, False])
+async def test_writes_and_denials_are_logged_once(start, fast_path) -> None:
+    ruled = await start_with_acls(start, acl_audit="writes", fast_path=fast_path)
+    token = await ruled.token('key_prefix "a/" { policy = "write" }')
+    with capture_logs() as lines:
+        for request in [
+            ("PUT", "/v1/kv/a/1", b""),
+            ("PUT", "/v1/txn", txn("a/1", "a/2", "a/1")),
+            ("PUT", "/v1/txn", txn("a/1", "b")),
+            ("PUT", "/v1/kv/b?move=a/1", b""),
+            ("GET", "/v1/kv/b", b""),
+            ("GET", "/v1/kv/b/?recurse", b""),
+            ("GET", "/v1/watch/b/", b""),
+            ("GET", "/v1/snapshot", b""),
+        ]:
+            await ruled.ask(*request, token["SecretID"])
+    assert audited(lines) == [
+        ("access_granted", "PUT /v1/kv/", "key:write on a/1"),
+        ("access_granted", "PUT /v1/txn", "key:write on a/1"),
+        ("access_granted", "PUT /v1/txn", "key:write on a/2"),
+        ("access_refused", "PUT /v1/txn", "key:write on b (operation 1)"),
+        ("access_refused", "PUT /v1/kv/", "key:write on b"),
+        ("access_refused", "GET /v1/kv/", "key:read on b"),
+        ("access_refused", "GET /v1/kv/", "key:read on b/…"),
+        ("access_refused", "GET /v1/watch/", "key:read on b/…"),
+        ("access_refused", "GET /v1/snapshot", "acl:write"),
+    ]
+    assert {line["accessor"] for line in lines} == {token["AccessorID"]}
+    assert token["SecretID"] not in repr(lines)
+
+
+async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
+    ruled = await start_with_acls(start)
+    trusted, foreign = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
+    public = trusted.public_key().public_bytes(
+        serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+    )
+    config = {
+        "JWTValidationPubKeys": [public.decode()],
+        "JWTSupportedAlgs": ["ES256"],
+        "ClaimMappings": {"sub": "name"},
+    }
+    await ruled.make("auth-method", Name="ci", Type="jwt", Config=config)
+    await ruled.make("binding-rule", AuthMethod="ci", BindType="service", BindName="web")
+    bearers = [
+        jwt.encode({"sub": "job", "exp": time.time() + 100}, key, "ES256")
+        for key in (foreign, trusted)
+    ]
+    with capture_logs() as lines:
+        for bearer in bearers:
+            body = json.dumps({"AuthMethod": "ci", "BearerToken": bearer}).encode()
+            response = await ruled.ask("POST", "/v1/acl/login", body, "")
+        assert response.status == 200, response.body
+        await ruled.ask("POST", "/v1/acl/logout", b"", response.json["SecretID"])
+    assert audited(lines) == [
+        ("access_refused", "POST /v1/acl/login", "a valid bearer token"),
+        ("access_granted", "POST /v1/acl/login", "login"),
+        ("access_granted", "POST /v1/acl/logout", "logout"),
+    ]
+    rejected, login, logout = lines
+    assert (rejected["auth_method"], "signature" in rejected["reason"]) == ("ci", True)
+    assert (login["auth_method"], login["identity"]) == ("ci", "value.name=job")
+    assert login["accessor"] == logout["accessor"] == response.json["AccessorID"]
+    assert not any(secret in repr(lines) for secret in (*bearers, response.json["SecretID"]))

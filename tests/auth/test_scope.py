@@ -1,0 +1,69 @@
+"""Idempotency keys belong to their caller, and retries still find their first attempt."""
+
+from __future__ import annotations
+
+import msgpack
+
+from kvnode.acl.documents import Grants, Token
+from kvnode.auth.scope import idempotency_scope
+from kvnode.levels import level_of
+from kvnode.replica.codec import decode_foreign, encode
+from kvnode.replica.facade import Consistency
+from kvnode.store.acl import Permitted
+from kvnode.store.idempotency import Idempotent
+from kvnode.store.kv import KvSet
+from tests.auth.conftest import finalize_upgrade, secret_for
+
+RULES = 'session_prefix "" { policy = "write" }\nkey_prefix "" { policy = "write" }'
+
+
+async def send(ruled, secret: str, path: str, key: str = "1"):
+    headers = {"X-Consul-Token": secret, "Idempotency-Key": key}
+    return await ruled.node.wire("PUT", path, b"", headers=headers)
+
+
+async def test_tokens_do_not_share_idempotency_keys(ruled) -> None:
+    await finalize_upgrade(ruled)
+    one, other = await secret_for(ruled, RULES), await secret_for(ruled, RULES)
+    ids = [(await send(ruled, each, "/v1/session/create")).json["ID"] for each in (one, other) * 2]
+    assert ids[0] != ids[1]
+    assert ids[:2] == ids[2:], "each retry returns its own session"
+    assert (await send(ruled, one, "/v1/kv/a?add=1", "k" * 255)).body == b"1"
+    assert (await send(ruled, other, "/v1/kv/b?add=1", "k" * 255)).body == b"1"
+    assert (await send(ruled, one, "/v1/kv/b?add=1", "k" * 255)).status == 422
+
+
+async def test_retry_after_the_upgrade_is_not_executed_again(ruled) -> None:
+    one, other = await secret_for(ruled, RULES), await secret_for(ruled, RULES)
+    ruled.node.replica.reads.clear()
+    assert (await send(ruled, one, "/v1/kv/a?add=1")).body == b"1"
+    assert Consistency.CONSISTENT in ruled.node.replica.reads, "the level may have been raised"
+    assert level_of(ruled.node.replica.commands[-1]) == 1
+    await finalize_upgrade(ruled)
+    assert (await send(ruled, one, "/v1/kv/a?add=1")).body == b"1"
+    assert (await send(ruled, other, "/v1/kv/b?add=1")).status == 200
+
+
+def test_logins_with_the_same_permissions_share_a_scope() -> None:
+    first = Token(
+        "1", "s1", roles=("r",), grants=Grants(services=(("a",), ("b",))), auth_method="m"
+    )
+    again = first._replace(row_id="2", secret="s2", grants=Grants(services=(("b",), ("a",))))
+    assert idempotency_scope(first) == idempotency_scope(again)
+    different = [
+        first,
+        first._replace(auth_method="n"),
+        first._replace(roles=("q",)),
+        first._replace(grants=Grants(services=(("a",),))),
+        first._replace(auth_method=""),
+        again._replace(auth_method=""),
+    ]
+    assert len(set(map(idempotency_scope, different))) == len(different)
+
+
+def test_entry_without_a_scope_keeps_its_encoding() -> None:
+    old = Idempotent(b"k", b"f" * 16, 10, 20, KvSet(b"a", b"1"))
+    assert len(msgpack.unpackb(encode(old))) == 6
+    new = Permitted(3, old._replace(scope=b"s" * 16))
+    assert decode_foreign(encode(new), 1000) == new
+    assert level_of(new) == 2
