@@ -174,12 +174,12 @@ class AccessControl:
         Raises:
             PermissionDenied: A permission is missing.
         """
-        required = list(needs)
+        required = []
+        for need in needs:  # one at a time: a route may parse the body to find the next one
+            need.judge(self._find(caller.secret).authorizer)
+            required.append(need)
         if required:
-            found = self._find(caller.secret)
-            for need in required:
-                need.judge(found.authorizer)
-            self.audit.granted(caller, found.token.row_id, required)
+            self.audit.granted(caller, self._find(caller.secret).token.row_id, required)
 
     def allows(self, secret: str, need: Need) -> bool:
         """Whether the owner of a secret may do something; raises as ``token``."""

@@ -18,6 +18,7 @@ from kvnode.http.acl.bodies import is_id
 from kvnode.http.acl.rows import AclRows, Change
 from kvnode.http.context import HttpSettings
 from kvnode.http.items import Document, Items
+from kvnode.http.large_bodies import if_large
 from kvnode.http.messages import VARY, Refusal, Response
 from kvnode.http.needs import by_data
 from kvnode.http.operations import Listing, Read, Request
@@ -51,6 +52,7 @@ _NEAR: Final = Parameter(
     "near",
     "With `/execute`: the node whose instances come first; `_agent` is the one that answers.",
 )
+_TO_PARSE: Final = if_large(Access.WRITE, "query", "session")
 _NOT_FOUND: Final = "Query not found"
 _NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
 _DONE: Final = Response(200, VARY)
@@ -260,7 +262,8 @@ def _need(get: Get, query: Query, access: Access) -> Need:
 
 
 def _to_write(request: Request, store: Store) -> Iterator[Need]:
-    """Need the query as it was, and as it is to be."""
+    """Require write access to the stored query and to the one in the body."""
+    yield from _TO_PARSE(request, store)
     get = store.engine.get
     former = find_query(get, request.name)
     if former is not None:

@@ -21,6 +21,7 @@ from kvnode.go_text import quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.golang import FALSE, TRUE
 from kvnode.http.items import Document, Items
+from kvnode.http.large_bodies import if_large
 from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, json_answer
 from kvnode.http.needs import Needs, by_data, named
 from kvnode.http.operations import REGISTRY, Listing, Read, Request, Watch, Write
@@ -94,7 +95,12 @@ class RegistrationRoutes:
             self._list("health/service/name/", agent_lists.health_of_name, SERVICE, _FORMAT),
         )
         by_id = partial(agent_lists.service_needs, self._node)
+        with_body = (
+            "/v1/catalog/register", "/v1/catalog/deregister", service + "register",
+            check + "register", check + "update/",
+        )  # fmt: skip
         needs: dict[str, Needs] = {
+            **dict.fromkeys(with_body, if_large(Access.WRITE, "service", "node")),
             service: partial(by_id, Access.READ),
             service + "maintenance/": partial(by_id, Access.WRITE),
             "/v1/agent/maintenance": named("node", Access.WRITE, self._node),

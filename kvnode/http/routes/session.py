@@ -15,6 +15,7 @@ from kvnode.go_text import INT64_MAX, format_duration, parse_duration_ns
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import session_json
 from kvnode.http.items import Document, Items
+from kvnode.http.large_bodies import if_large
 from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, json_answer, json_string
 from kvnode.http.needs import by_data
 from kvnode.http.operations import SESSIONS, Ask, Found, Listing, Read, Request, Watch, Write
@@ -44,6 +45,7 @@ _BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
 
 
 _WRITE: Final = (PRETTY, DC)
+_TO_CREATE: Final = if_large(Access.WRITE, "session")
 
 
 class SessionRoutes:
@@ -56,7 +58,7 @@ class SessionRoutes:
         """Declare them."""
         once, path = (*_WRITE, IDEMPOTENCY_KEY), "/v1/session/"
         return (
-            Route("PUT", path + "create", self.create, once, namespaced=True, needs=by_data),
+            Route("PUT", path + "create", self.create, once, namespaced=True, needs=_TO_CREATE),
             Route("PUT", path + "destroy/", self.destroy, once, namespaced=True, needs=by_data),
             Route("PUT", path + "renew/", self.renew, _WRITE, namespaced=True, needs=_owner),
             Route("GET", path + "info/", self.info, BLOCKING, namespaced=True, needs=by_data),

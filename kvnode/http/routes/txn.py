@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from kvnode.acl.rules import Access
 from kvnode.acl.seen import judge_transaction
 from kvnode.go_json import Members, kind_of, load
 from kvnode.go_text import quote
@@ -20,8 +21,8 @@ from kvnode.http import errors
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import entry_json
 from kvnode.http.items import ARRAY, Body, Layout
+from kvnode.http.large_bodies import if_large
 from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, dump_json, prettify
-from kvnode.http.needs import by_data
 from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
 from kvnode.http.query import Options
@@ -74,7 +75,7 @@ class TxnRoute:
             "Do several operations in one step: all of them, or none"  # compiled, ``run`` has none
         )
         route = Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, summary=summary)
-        return (route._replace(needs=by_data),)
+        return (route._replace(needs=if_large(Access.READ, "key", "service", "node")),)
 
     def run(self, request: Request) -> Read | Write:
         """Do several operations in one step: all of them, or none."""

@@ -1,0 +1,40 @@
+"""Rejects a large request body before it is parsed if its token could not use it anyway.
+
+The permissions that a write needs depend on the names in its body, so they are normally checked after
+parsing. Parsing a large body takes tens of milliseconds, which a token without any relevant permission must
+not be able to cause. Small bodies skip this check, so that their errors remain the same as Consul's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.commands import Need
+from kvnode.acl.rules import Access
+from kvnode.http.needs import Needs
+from kvnode.http.operations import Request
+from kvnode.store.store import Store
+
+LARGE_BODY_BYTES: Final = 16 * 1024
+
+
+class _AnyName(Need):
+    """Access to at least one name. ``resource`` lists alternative resource types, separated by ``|``."""
+
+    __slots__ = ()
+
+    def is_met(self, authorizer: Authorizer) -> bool:
+        return any(authorizer.allows_any(each, self.access) for each in self.resource.split("|"))
+
+
+def if_large(access: Access, *resources: str) -> Needs:
+    """Require ``access`` to some name of one of the resource types if the body is large."""
+    need = _AnyName("|".join(resources), access)
+
+    def needs(request: Request, _store: Store) -> Iterator[Need]:
+        if len(request.body) > LARGE_BODY_BYTES:
+            yield need
+
+    return needs
