@@ -19,9 +19,9 @@ Invariants
 - An archive is not trusted. Every length is checked against a bound, no name in it is used as a path, it is
   unpacked into one nameless file only, and all of it has been checked before the first piece is restored.
 - Every defect is a ``BadArchive`` with an explanation, never another exception.
-- What Consul has and kvnode does not (intentions, configuration entries…) is skipped and counted.
-- Access rules are apart from the pieces (``access``): they are taken over only where there are none.
-- So are nodes, services and checks (``registry``): what is missing is registered, and the rest stays.
+- Records that kvnode cannot use (such as intentions) are skipped and reported (``omissions``).
+- ``access``, ``registry`` and ``queries`` read ACLs, the catalog and prepared queries. ``kvnode.backup``
+  decides which of them a restore stages.
 
 An archive does not hold membership, the cluster's id, terms or votes. ``meta.json`` names members and term,
 as Consul's does, but they are never read back.

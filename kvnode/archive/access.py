@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import json
 import re
-from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from struct import Struct
 from struct import error as StructError
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from kvnode.acl.directory import find, find_all, find_policy
@@ -34,14 +33,19 @@ from kvnode.acl.documents import (
     put,
     token_rows,
 )
-from kvnode.acl.rules import parse_rules
+from kvnode.acl.documents import KINDS as ROW_KINDS
+from kvnode.acl.rules import parse_stored_rules
+from kvnode.acl.templates import TEMPLATES
 from kvnode.archive import state as records
+from kvnode.archive.omissions import Omission, Omissions
 from kvnode.archive.state import (
     Fields,
-    as_json,
+    exact_json,
+    exact_text,
     indexes,
     number,
     raw_bytes,
+    read_indexes,
     several,
     text,
     texts,
@@ -50,6 +54,7 @@ from kvnode.archive.state import (
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.store.acl import AclPut, AclWrite, read_acl_index, read_acl_row
 from kvnode.store.commands import check_command
+from kvnode.store.fields import INT64_MAX
 from kvnode.store.view import View
 
 KINDS: Final = frozenset(
@@ -58,8 +63,8 @@ KINDS: Final = frozenset(
         *(records.ACL_BINDING_RULE, records.ACL_AUTH_METHOD),
     }
 )
-BYTES_MAX: Final = 4 << 20
-"""Of all rows: they are written in one step, and that has to fit into one entry of the log."""
+BIND_TYPES: Final = ("service", "role", "node", "templated-policy")
+_WARNINGS_MAX: Final = 100
 _TABLES: Final = (
     b"acl-tokens",
     b"acl-policies",
@@ -202,108 +207,174 @@ def _go_time(stamp: str) -> bytes:
 # --- in ------------------------------------------------------------------------------------
 
 
-class AccessRows:
-    """Gathers the access rules of an archive."""
+class AclRecord(NamedTuple):
+    """A row of the ACL table, with the indexes that it had when it was saved."""
+
+    row: AclPut
+    create_index: int = 1
+    modify_index: int = 1
+
+
+class ArchivedAcls(NamedTuple):
+    """The ACLs of an archive."""
+
+    records: tuple[AclRecord, ...]
+    """Policies and roles come before the tokens and binding rules that refer to them."""
+    omissions: tuple[Omission, ...]
+    """The ACL records that kvnode cannot use. They matter only if the restore takes the ACLs."""
+    warnings: tuple[str, ...]
+    """Messages about policies that are restored although they contain mistakes."""
+
+
+class AclReader:
+    """Collects the ACLs of an archive."""
 
     def __init__(self) -> None:
-        self.skipped: Counter[int] = Counter()
-        """What cannot be used here: tokens from before Consul 1.4, rules and methods of unknown kinds."""
-        self._puts: list[tuple[int, list[AclPut]]] = []
+        self._omissions = Omissions()
+        self._warnings: list[str] = []
+        self._records: dict[tuple[str, str], AclRecord] = {}
         self._rules: list[BindingRule] = []
-        self._methods: set[str] = set()
-        self._bytes = 0
 
     def add_index(self, fields: Fields) -> None:
-        """Look whether the first token was made, after which nobody may make another one so."""
-        if raw_bytes(fields, b"Key") == _BOOTSTRAPPED and number(fields, b"Value"):
-            self._puts.append((records.TABLE_INDEX, [AclPut(*BOOTSTRAP, b"")]))
+        """Read a table index, which may record that the one ACL bootstrap has been used."""
+        if raw_bytes(fields, b"Key") == _BOOTSTRAPPED and (index := number(fields, b"Value")):
+            self._records[BOOTSTRAP] = AclRecord(AclPut(*BOOTSTRAP, b""), index, index)
 
     def add(self, kind: int, fields: Fields) -> None:
-        """Take a record.
+        """Read a record of one of the ``KINDS``.
 
         Raises:
-            BadArchive: It is not possible.
+            BadArchive: The record is malformed or occurs twice.
         """
-        if kind == records.ACL_POLICY and text(fields, b"ID") == MANAGEMENT_ID:
-            return  # it is built in
-        if kind == records.ACL_BINDING_RULE:
-            self._rules.append(_binding_rule(fields))
-            return
-        if kind == records.ACL_AUTH_METHOD:
-            rows = _auth_method(fields)
-            self._methods.update(row.row_id for row in rows)
-        else:
-            rows = _READERS[kind](fields)
-        self._take(kind, rows)
+        rows: list[AclPut] = []
+        match kind:
+            case records.ACL_TOKEN:
+                rows = self._token(fields)
+            case records.ACL_POLICY:
+                rows = self._policy(fields)
+            case records.ACL_ROLE:
+                rows = self._role(fields)
+            case records.ACL_AUTH_METHOD:
+                rows = self._auth_method(fields)
+            case _:
+                self._rules.append(_binding_rule(fields))
+        self._store(rows, *read_indexes(fields))
 
-    def _take(self, kind: int, rows: list[AclPut]) -> None:
+    def _store(self, rows: list[AclPut], create_index: int, modify_index: int) -> None:
         try:
             check_command(AclWrite(0, tuple(rows)))
         except BadRequest as error:
-            raise BadArchive(f"an access rule of the archive is not sound: {error}") from error
-        self._bytes += sum(len(row.row_id) + len(row.document) for row in rows)
-        if not rows or self._bytes > BYTES_MAX:
-            self.skipped[kind] += 1
-        else:
-            self._puts.append((kind, rows))
+            raise BadArchive(f"the ACL record {rows[0].row_id[:60]!r} has an invalid ID") from error
+        for row in rows:
+            if (row.kind, row.row_id) in self._records:
+                raise BadArchive(f"the {row.kind} of {rows[0].row_id[:60]!r} occurs twice")
+            self._records[row.kind, row.row_id] = AclRecord(row, create_index, modify_index)
 
-    def finish(self) -> tuple[AclPut, ...]:
-        """Return all rows; none where there are too many, since half of them could allow too much."""
+    def finish(self) -> ArchivedAcls:
+        """Return everything that was read."""
         for rule in self._rules:
-            self._take(
-                records.ACL_BINDING_RULE, [put(rule)] if rule.method in self._methods else []
-            )
-        if self._bytes > BYTES_MAX:
-            self.skipped.update(kind for kind, _ in self._puts if kind in KINDS)
-            return ()
-        return tuple(row for _, rows in self._puts for row in rows)
+            if reason := self._problem_of(rule):
+                self._omissions.add("binding rule", reason, f"{rule.method}/{rule.row_id}")
+            else:
+                self._store([put(rule)], rule.create_index, rule.modify_index)
+        first = (ROW_KINDS[Policy], ROW_KINDS[Role])
+        ordered = sorted(self._records.values(), key=lambda one: one.row.kind not in first)
+        return ArchivedAcls(tuple(ordered), self._omissions.all(), tuple(self._warnings))
 
+    def _problem_of(self, rule: BindingRule) -> str:
+        if (ROW_KINDS[AuthMethod], rule.method) not in self._records:
+            return "its auth method was not restored"
+        if rule.bind_type not in BIND_TYPES:
+            return "kvnode does not support its BindType"
+        if rule.bind_type == "templated-policy" and rule.bind_name not in TEMPLATES:
+            return "kvnode does not have its templated policy"
+        return ""
 
-def _token(fields: Fields) -> list[AclPut]:
-    secret, accessor = text(fields, b"SecretID"), text(fields, b"AccessorID")
-    known = text(records.extra(fields), b"Secret")
-    if known and not _is_hash(known):
-        raise BadArchive("a token's hash is not readable")
-    if not accessor or not secret or text(fields, b"Rules"):
-        return []  # from before Consul 1.4
-    token = Token(
-        accessor,
-        known or hashed(secret),
-        text(fields, b"Description"),
-        _read_grants(fields),
-        tuple(text(link, b"ID") for link in _maps(fields, b"Roles")),
-        fields.get(b"Local") is True,
-        _read_time(fields, b"CreateTime"),
-        _read_time(fields, b"ExpirationTime"),
-        text(fields, b"AuthMethod"),
-    )
-    return token_rows(token)
+    def _token(self, fields: Fields) -> list[AclPut]:
+        secret, accessor = text(fields, b"SecretID"), text(fields, b"AccessorID")
+        known = text(records.extra(fields), b"Secret")
+        if known and not _is_hash(known):
+            raise BadArchive("the hash of a token's secret is not readable")
+        description = exact_text(fields, b"Description")
+        if not accessor or not secret or text(fields, b"Rules"):
+            reason = "it is a legacy token from before Consul 1.4"
+            self._omissions.add("token", reason, accessor or description)
+            return []
+        token = Token(
+            accessor,
+            known or hashed(secret),
+            description,
+            self._grants(fields, accessor),
+            tuple(text(link, b"ID") for link in _maps(fields, b"Roles")),
+            fields.get(b"Local") is True,
+            _read_time(fields, b"CreateTime"),
+            _read_time(fields, b"ExpirationTime"),
+            text(fields, b"AuthMethod"),
+        )
+        return token_rows(token)
 
+    def _policy(self, fields: Fields) -> list[AclPut]:
+        """Return the row of a policy with its text unchanged. Dropping a policy could drop a deny."""
+        policy_id, name = text(fields, b"ID"), text(fields, b"Name")
+        if policy_id == MANAGEMENT_ID:
+            return []  # it is built in
+        rules = exact_text(fields, b"Rules")
+        try:
+            problems = parse_stored_rules(rules).problems
+        except ValueError:
+            reason = "its rules cannot be parsed, so its tokens are rejected until it is corrected"
+            self._omissions.add("policy", reason, name)
+        else:
+            if problems and len(self._warnings) < _WARNINGS_MAX:
+                self._warnings.append(
+                    f"the policy {name[:60]!r} was restored with a mistake: {problems[0][:200]!r}"
+                )
+        description, datacenters = exact_text(fields, b"Description"), texts(fields, b"Datacenters")
+        return [put(Policy(policy_id, name, description, rules, datacenters))]
 
-def _policy(fields: Fields) -> list[AclPut]:
-    rules, datacenters = text(fields, b"Rules"), texts(fields, b"Datacenters")
-    try:
-        parse_rules(rules)
-    except ValueError:
-        return []
-    name, description = text(fields, b"Name"), text(fields, b"Description")
-    return [put(Policy(text(fields, b"ID"), name, description, rules, datacenters))]
+    def _role(self, fields: Fields) -> list[AclPut]:
+        name, description = text(fields, b"Name"), exact_text(fields, b"Description")
+        return [put(Role(text(fields, b"ID"), name, description, self._grants(fields, name)))]
 
+    def _grants(self, fields: Fields, owner: str) -> Grants:
+        grants = _read_grants(fields)
+        for template, *_ in grants.templates:
+            if template not in TEMPLATES:
+                reason = "kvnode does not have it, so it grants nothing"
+                self._omissions.add("templated policy", reason, f"{template} of {owner}")
+        return grants
 
-def _role(fields: Fields) -> list[AclPut]:
-    name, description = text(fields, b"Name"), text(fields, b"Description")
-    return [put(Role(text(fields, b"ID"), name, description, _read_grants(fields)))]
+    def _auth_method(self, fields: Fields) -> list[AclPut]:
+        name, kind = text(fields, b"Name"), text(fields, b"Type")
+        if kind not in ("jwt", "kubernetes"):
+            self._omissions.add("auth method", "kvnode supports only jwt and kubernetes", name)
+            return []
+        config = fields.get(b"Config") or {}
+        if not isinstance(config, dict):
+            raise BadArchive("the configuration of an auth method is not a map")
+        method = AuthMethod(
+            name,
+            kind,
+            exact_text(fields, b"Description"),
+            number(fields, b"MaxTokenTTL", -INT64_MAX),
+            text(fields, b"TokenLocality"),
+            exact_json(fields, config),
+        )
+        return [put(method)]
 
 
 def _binding_rule(fields: Fields) -> BindingRule:
+    create_index, modify_index = read_indexes(fields)
     return BindingRule(
         text(fields, b"ID"),
         text(fields, b"AuthMethod"),
         text(fields, b"BindType"),
-        text(fields, b"BindName"),
-        text(fields, b"Selector"),
-        text(fields, b"Description"),
+        exact_text(fields, b"BindName"),
+        exact_text(fields, b"Selector"),
+        exact_text(fields, b"Description"),
         _variable(fields, b"BindVars"),
+        create_index=create_index,
+        modify_index=modify_index,
     )
 
 
@@ -313,31 +384,6 @@ def _variable(fields: Fields, name: bytes) -> str:
     if not isinstance(variables, dict):
         raise BadArchive(f"{name.decode()} of an access rule is not readable")
     return text(variables, b"Name") or text(variables, b"name")
-
-
-def _auth_method(fields: Fields) -> list[AclPut]:
-    kind = text(fields, b"Type")
-    if kind not in ("jwt", "kubernetes"):
-        return []
-    config = fields.get(b"Config") or {}
-    if not isinstance(config, dict):
-        raise BadArchive("the configuration of an auth method is no map")
-    method = AuthMethod(
-        text(fields, b"Name"),
-        kind,
-        text(fields, b"Description"),
-        number(fields, b"MaxTokenTTL"),
-        text(fields, b"TokenLocality"),
-        as_json(config),
-    )
-    return [put(method)]
-
-
-_READERS: Final = {
-    records.ACL_TOKEN: _token,
-    records.ACL_POLICY: _policy,
-    records.ACL_ROLE: _role,
-}
 
 
 def _maps(fields: Fields, name: bytes) -> list[Fields]:

@@ -1,38 +1,43 @@
 """Turns ``state.bin`` into the pieces of a restore.
 
-The file is read twice. The first pass checks every record and keeps sessions and lock-delays, which are few.
-The second pass makes the pieces. So nothing is restored from an archive that is damaged near its end, and the
-keys are never all in memory. Only where they are not sorted, as Consul and kvnode write them, their names and
-positions are collected and sorted.
+The file is read twice. The first pass validates every record and keeps everything except the keys in memory.
+The second pass encodes the keys. So nothing is restored from an archive that is corrupt near its end, and the
+keys are never all in memory. Consul and kvnode write keys in order; otherwise their names and positions are
+collected and sorted.
+
+The limits of the HTTP API do not apply here, because every record that any release stored must be restored.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import IO, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
 import msgpack
 
 from kvnode.archive import access
 from kvnode.archive import state as records
-from kvnode.archive.registry import Registration, Registrations
+from kvnode.archive.omissions import Omission, Omissions
+from kvnode.archive.queries import QueryReader
+from kvnode.archive.registry import ArchivedNode, CatalogReader
 from kvnode.archive.state import (
     Fields,
     Reader,
     Record,
-    as_json,
     number,
     raw_bytes,
+    read_indexes,
     several,
     text,
     texts,
 )
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.go_text import parse_duration_ns
-from kvnode.store.acl import AclPut
+from kvnode.limits import ARCHIVE_INDEX, ARCHIVE_MEMORY, LimitError
+from kvnode.prepared_queries import Query
 from kvnode.store.commands import check_command
 from kvnode.store.fields import INT64_MAX, is_name
 from kvnode.store.locks import SessionCreate
@@ -55,11 +60,8 @@ PIECE_BYTES: Final = 512 << 10
 KEY_BYTES_MAX: Final = 64 << 10
 VALUE_BYTES_MAX: Final = 8 << 20
 """The largest that the settings allow: a piece is one log entry, and has to fit into a frame."""
-SESSIONS_MAX: Final = 100_000
-SESSION_BYTES_MAX: Final = 64 << 10
-"""Sessions are held in memory while an archive is checked."""
-QUERY_BYTES_MAX: Final = 4 << 20
-"""Of all prepared queries, which are written in one step."""
+_RECORD_OVERHEAD: Final = 1024
+"""The memory that a decoded record takes in addition to its size in the archive, in bytes."""
 UNSORTED_KEYS_MAX: Final = 1_000_000
 """Bound on the names held in memory where keys are not sorted; Consul and kvnode write them sorted."""
 _WANTED: Final = access.KINDS | {
@@ -69,62 +71,80 @@ _WANTED: Final = access.KINDS | {
     records.PREPARED_QUERY,
     records.TABLE_INDEX,
 }
-_IGNORED: Final = frozenset({records.TOMBSTONE})
-"""Known, but meaningless after a restore, where all indexes begin anew."""
+_INTERNAL: Final = frozenset({6, 9, 13, 14, 15, 29, 30, 31, 32, 33, 34})
+"""Record types that Consul creates for its own operation (see ``state.NAMES``). They hold no user data."""
 _DAY_NS: Final = 86_400 * 10**9
 _BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
 
 
 class Loaded(NamedTuple):
-    """A state that passed all checks."""
+    """The content of a valid archive."""
 
     pieces: Callable[..., Iterator[bytes]]
-    """Gives the pieces in order; the file is read while they are taken. Keys with an index above the one
-    given get this one. A name and a value may follow, of a key to be restored besides.
-    """
+    """``pieces(newest, name=b"", value=b"", before=())`` yields the pieces of sessions, lock-delays and keys,
+    and reads the file while it does. Key indexes above ``newest`` are lowered to it. ``name`` and ``value``
+    add one key. The rows in ``before`` come first."""
     keys: int
-    sessions: int
+    all_sessions: tuple[Session, ...]
+    highest_index: int
+    """The highest index in the header or in any record."""
     skipped: Mapping[str, int]
-    """How many records of each kind were skipped because kvnode has nothing like them."""
+    """The number of records of each type that kvnode does not have, by Consul's name for the type."""
+    omissions: tuple[Omission, ...]
+    """The user data that no restore of this archive can include; ``acls`` has its own list."""
     released: int
-    """Keys whose lock was released because its session is not in the archive."""
-    access: tuple[AclPut, ...]
-    """Rows of tokens, policies and the like. They are no part of ``pieces``: whoever restores decides."""
-    registrations: tuple[Registration, ...]
-    """Nodes, services and checks; no part of ``pieces`` either."""
-    queries: tuple[str, ...]
-    """Prepared queries as JSON with Consul's members, not judged; no part of ``pieces`` either."""
+    """The number of keys whose lock is released because their session is not in the archive."""
+    acls: access.ArchivedAcls
+    catalog: tuple[ArchivedNode, ...]
+    queries: tuple[Query, ...]
+
+    @property
+    def sessions(self) -> int:
+        """The number of sessions."""
+        return len(self.all_sessions)
 
 
-def load(state: IO[bytes]) -> Loaded:
-    """Check a state and prepare its restore.
+def load(state: IO[bytes], index: int = 0) -> Loaded:
+    """Validate ``state.bin`` and prepare its restore.
 
     Args:
-        state: ``state.bin`` at its beginning; it must stay open until the last piece was taken.
+        state: ``state.bin`` at its beginning. It must stay open until the last piece has been read.
+        index: The index in ``meta.json``.
 
     Raises:
-        BadArchive: It is damaged, or holds something impossible.
+        BadArchive: It is corrupt, contradicts itself or exceeds a limit.
     """
+    try:
+        return _load(state, index)
+    except LimitError as error:
+        raise BadArchive(f"the archive cannot be restored: {error}") from error
+
+
+def _load(state: IO[bytes], index: int) -> Loaded:
     check = _Check()
     reader = Reader(state, _WANTED)
     check.header(reader.header)
     for record in reader.records():
         check.record(record)
     places = _sorted_places(state) if check.out_of_order else None
-    rows = check.access.finish()
-    check.skipped.update(check.access.skipped)
-    registrations, left_out = check.registrations.finish()
-    if left_out:
-        check.skipped[records.REGISTER] = left_out
+    acls, catalog, queries = check.acls.finish(), check.catalog.finish(), check.queries.finish()
+    sessions = tuple(check.sessions.values())
+    indexed: list[Any] = [*sessions, *acls.records, *queries]
+    for node in catalog:
+        indexed += (node.node, *node.services, *node.checks)
+    highest = max(1, index, check.highest_index, *(one.modify_index for one in indexed))
+    ARCHIVE_INDEX.check(highest)
     return Loaded(
         partial(_pieces, state, check, places),
         check.keys,
-        len(check.sessions),
+        sessions,
+        highest,
         {_name(kind): count for kind, count in sorted(check.skipped.items())},
+        check.omissions.all(),
         check.unheld(),
-        rows,
-        registrations,
-        tuple(check.queries),
+        acls,
+        catalog,
+        queries,
     )
 
 
@@ -139,16 +159,20 @@ class _Check:
         self.sessions: dict[str, Session] = {}
         self.delays: dict[bytes, int] = {}
         self.skipped: Counter[int] = Counter()
-        self.access = access.AccessRows()
-        self.registrations = Registrations()
-        self.queries: list[str] = []
-        self._query_bytes = 0
+        self.omissions = Omissions()
+        self.acls = access.AclReader()
+        self.catalog = CatalogReader(self.omissions)
+        self.queries = QueryReader(self.omissions)
+        self.highest_index = 0
         self.keys = 0
         self.out_of_order = False
+        self._weight = 0
+        """The estimated memory of sessions, ACLs and queries, in bytes."""
         self._last = b""
         self._holders: Counter[str] = Counter()
 
     def header(self, fields: Fields) -> None:
+        self.highest_index = number(fields, b"LastIndex")
         for pair in several(records.extra(fields), b"LockDelays"):
             if not isinstance(pair, list) or len(pair) != 2:
                 raise BadArchive("the lock-delays of the archive are not readable")
@@ -160,30 +184,37 @@ class _Check:
 
     def record(self, record: Record) -> None:
         kind, fields, _, size = record
-        if fields is None:  # not wanted
-            if kind not in _IGNORED:
-                self.skipped[kind] += 1
+        if fields is None:
+            self._skip(kind)
         elif kind == records.KV:
             self._key(fields)
-        elif kind == records.SESSION:
-            self._add_session(fields, size)
-        elif kind == records.REGISTER:
-            self.registrations.add(fields, size)
-        elif kind == records.PREPARED_QUERY:
-            self._query_bytes += size
-            if self._query_bytes > QUERY_BYTES_MAX:
-                raise BadArchive(f"the prepared queries take more than {QUERY_BYTES_MAX} bytes")
-            self.queries.append(as_json(fields))
         elif kind == records.TABLE_INDEX:
-            self.access.add_index(fields)
+            self.acls.add_index(fields)
         else:
-            self.access.add(kind, fields)
+            self._hold(kind, fields, size + _RECORD_OVERHEAD)
 
-    def _add_session(self, fields: Fields, size: int) -> None:
-        if size > SESSION_BYTES_MAX:
-            raise BadArchive(f"a session has {size} bytes, at most {SESSION_BYTES_MAX}")
-        if len(self.sessions) >= SESSIONS_MAX:
-            raise BadArchive(f"there are more than {SESSIONS_MAX} sessions")
+    def _skip(self, kind: int) -> None:
+        if kind == records.TOMBSTONE:
+            return  # the index of every read is at least that of the restore
+        self.skipped[kind] += 1
+        if kind not in _INTERNAL:
+            self.omissions.add(_name(kind), "kvnode does not have this feature of Consul")
+
+    def _hold(self, kind: int, fields: Fields, weight: int) -> None:
+        """Read a record that stays in memory."""
+        ARCHIVE_MEMORY.check(self._weight + self.catalog.weight + weight)
+        if kind == records.REGISTER:
+            self.catalog.add(fields, weight)
+            return
+        self._weight += weight
+        if kind == records.SESSION:
+            self._add_session(fields)
+        elif kind == records.PREPARED_QUERY:
+            self.queries.add(fields, is_from_kvnode=self.catalog.is_from_kvnode)
+        else:
+            self.acls.add(kind, fields)
+
+    def _add_session(self, fields: Fields) -> None:
         session = _session(fields)
         if session.session_id in self.sessions:
             raise BadArchive(f"the session {session.session_id} is there twice")
@@ -191,6 +222,7 @@ class _Check:
 
     def _key(self, fields: Fields) -> None:
         key, _ = _row(fields, None, 1)
+        self.highest_index = max(self.highest_index, number(fields, b"ModifyIndex"))
         holder = text(fields, b"Session")
         if holder:
             self._holders[holder] += 1
@@ -230,8 +262,7 @@ def _session(fields: Fields) -> Session:
         ttl_ns,
         checks,
         tuple(map(_service_check, several(fields, b"ServiceChecks"))),
-        max(1, number(fields, b"CreateIndex")),
-        max(1, number(fields, b"ModifyIndex")),
+        *read_indexes(fields),
     )
     names = (session.node, *checks, *(name for name, _ in session.service_checks))
     try:
@@ -288,6 +319,7 @@ def _pieces(
     newest: int,
     name: bytes = b"",
     value: bytes = b"",
+    before: Iterable[Row] = (),
 ) -> Iterator[bytes]:
     rows: list[Row] = []
     size = 0
@@ -295,7 +327,7 @@ def _pieces(
     if name:
         fields = {b"Key": name, b"Value": value, b"CreateIndex": newest, b"ModifyIndex": newest}
         keys = _with_key(keys, _row(fields, {}, newest))
-    for row in itertools.chain(_sessions(check), _delays(check), keys):
+    for row in itertools.chain(before, _sessions(check), _delays(check), keys):
         length = len(row[0]) + len(row[1])
         if rows and size + length > PIECE_BYTES:
             yield encode_rows(rows)

@@ -1,17 +1,23 @@
 """Nodes, services and checks in an archive, as Consul's records.
 
-A node without an agent, such as a database that somebody registered with the catalog, comes back with what is
-on it. Nodes with an agent have the check ``serfHealth``. In Consul an agent brings its own services, and
-Consul drops all others after a restore; so those are left out. A member of a kvnode cluster has its services
-here only: they come back to the member of the same name.
+An archive has three kinds of nodes:
+
+- An *external* node was registered through the catalog API and has no agent. It is restored with its services
+  and checks.
+- A *member* of a kvnode cluster is marked as such. ``kvnode.backup.catalog`` decides whether its services are
+  restored. The leader registers its node, its ``consul`` service and its ``serfHealth`` check.
+- A Consul agent has a ``serfHealth`` check and no mark. Nothing would maintain its services in kvnode, so
+  they are skipped and reported.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
-from functools import cache
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from kvnode.archive.omissions import Omissions
 from kvnode.archive.state import (
     EXTRA,
     REGISTER,
@@ -19,6 +25,8 @@ from kvnode.archive.state import (
     extra,
     indexes,
     number,
+    read_indexes,
+    several,
     text,
     texts,
     write_record,
@@ -27,31 +35,24 @@ from kvnode.errors import BadArchive, BadRequest
 from kvnode.store.commands import check_command
 from kvnode.store.fields import INT64_MAX
 from kvnode.store.registry import Register
-from kvnode.store.registry_operations import find_record
 from kvnode.store.registry_reads import Registry
 from kvnode.store.registry_records import (
     MEMBER_CHECK,
     MEMBER_SERVICE,
-    AnyRecord,
     Check,
     CheckDefinition,
     Node,
     Pairs,
-    Record,
     Service,
     fold,
 )
-from kvnode.store.txn import Txn, TxnOp, Verb
 from kvnode.store.view import View
 
-BYTES_MAX: Final = 256 << 20
-"""Of the records that are held in memory while an archive is checked."""
-_OVERHEAD_BYTES: Final = 2048
-"""Counted for each record besides its own."""
 _MEMBER: Final = {EXTRA: {b"Member": True}}
 """Marks all that is on a member of a kvnode cluster."""
-_MADE_ANEW: Final = frozenset(map(fold, ("", MEMBER_CHECK, MEMBER_SERVICE, "_node_maintenance")))
-"""Ids on a member that the leader makes itself, or that say what was true then."""
+_OF_AGENT: Final = "it belongs to a Consul agent; register it again through a kvnode agent"
+_UNSUPPORTED_CHECKS: Final = (b"GRPC", b"UDP", b"H2PING", b"OSService", b"ScriptArgs")
+"""Fields of a check definition that kvnode does not store."""
 
 
 # --- out -----------------------------------------------------------------------------------
@@ -137,142 +138,158 @@ def _check_fields(check: Check) -> Fields:
 # --- in ------------------------------------------------------------------------------------
 
 
-class Registration(NamedTuple):
-    """What is registered together, or not at all."""
+class ArchivedNode(NamedTuple):
+    """A node of an archive with its services and checks. Every check has its service."""
 
-    records: tuple[Record, ...]
-    """A node; a service and its checks; or a check of a node."""
+    node: Node
     is_member: bool
-    """Whether it belongs to a member."""
-
-    @property
-    def command(self) -> Txn:
-        """Register all of it, unless any of it is there by then."""
-        ops = [TxnOp(Verb.CAS, b"", record=AnyRecord.of(record)) for record in self.records]
-        return Txn(tuple(ops), BYTES_MAX)
+    services: tuple[Service, ...]
+    checks: tuple[Check, ...]
 
 
-class Registrations:
-    """Gathers the registrations of an archive."""
+@dataclass
+class _Collected:
+    """The records of one node that were read so far."""
 
-    def __init__(self) -> None:
-        self._found: dict[bytes, list[tuple[Register, int]]] = {}
-        """By the node's name, each with what it counts for."""
-        self._bytes = 0
-        self._with_agent: set[bytes] = set()
-        self._skipped = 0
+    node: Node
+    is_marked: bool
+    services: dict[bytes, Service] = field(default_factory=dict)
+    checks: dict[bytes, Check] = field(default_factory=dict)
 
-    def add(self, fields: Fields, size: int) -> None:
-        """Take a record of ``size`` bytes.
+
+class CatalogReader:
+    """Collects the catalog of an archive."""
+
+    def __init__(self, omissions: Omissions) -> None:
+        """Report the records that cannot be restored to ``omissions``."""
+        self._omissions = omissions
+        self._nodes: dict[bytes, _Collected] = {}
+        self._agents: set[bytes] = set()
+        self._weights: Counter[bytes] = Counter()
+        self.weight = 0
+        """The estimated memory of the collected records, in bytes."""
+        self.is_from_kvnode = False
+        """Whether kvnode wrote the archive. Its members are in the first records."""
+
+    def add(self, fields: Fields, weight: int) -> None:
+        """Read a record that takes about ``weight`` bytes of memory.
 
         Raises:
-            BadArchive: It is not sound, or there are too many.
+            BadArchive: The record is malformed.
         """
         name = text(fields, b"Node")
         service, check = _part(fields, b"Service"), _part(fields, b"Check")
-        if text(fields, b"PeerName") or text(service, b"Kind"):
-            self._skipped += 1  # of another cluster, or a proxy or gateway of the service mesh
+        if text(fields, b"PeerName"):
+            self._omit(name, service, check, "it was imported from a cluster peer")
+            return
+        if text(service, b"Kind") or text(service, b"SocketPath"):
+            self._omit(name, service, check, "kvnode has no service mesh and no Unix sockets")
             return
         key = fold(name)
-        is_member = b"Member" in extra(fields)
-        if is_member:
-            if fold(text(service, b"ID") or text(check, b"CheckID")) in _MADE_ANEW:
-                return
-        elif text(check, b"CheckID") == MEMBER_CHECK:
-            self._with_agent.add(key)
-            for _, counted in self._found.pop(key, ()):
-                self._bytes -= counted
-                self._skipped += 1
-        if key in self._with_agent:
-            self._skipped += 1
+        is_marked = b"Member" in extra(fields)
+        self.is_from_kvnode |= is_marked
+        if not is_marked and text(check, b"CheckID") == MEMBER_CHECK:
+            self._agents.add(key)
+            self.weight -= self._weights.pop(key, 0)
+            if (known := self._nodes.pop(key, None)) is not None:
+                for records in (known.services, known.checks):
+                    for one in records.values():
+                        omit_record(self._omissions, one, _OF_AGENT)
+        if key in self._agents:
+            if service or check:
+                self._omit(name, service, check, _OF_AGENT)
             return
-        size += _OVERHEAD_BYTES
-        self._bytes += size
-        if self._bytes > BYTES_MAX:
-            raise BadArchive(f"the registrations take more than {BYTES_MAX} bytes")
-        one = _registration(fields, name, service, check, is_member=is_member)
-        self._found.setdefault(key, []).append((one, size))
+        self._weights[key] += weight
+        self.weight += weight
+        if key not in self._nodes:
+            self._nodes[key] = _Collected(_node(fields, name), is_marked)
+        self._collect(self._nodes[key], name, service, check)
 
-    def finish(self) -> tuple[tuple[Registration, ...], int]:
-        """Return them, nodes first, and the number of the records that were left out."""
-        nodes: list[Registration] = []
-        others: list[Registration] = []
-        for found in self._found.values():
-            commands = [command for command, _ in found]
-            record = commands[0].record
-            if record is not None:
-                nodes.append(Registration((record,), is_member=False))
-            others += _grouped(commands, is_member=record is None)
-        return (*nodes, *others), self._skipped
+    def _collect(self, found: _Collected, name: str, service: Fields, check: Fields) -> None:
+        command = Register(
+            name,
+            found.node,
+            _service(service, name) if service else None,
+            (_check(check, text(check, b"Node") or name),) if check else (),
+        )
+        try:
+            check_command(command)
+        except BadRequest as error:
+            raise BadArchive(f"the registration of {name[:60]!r} is malformed") from error
+        if (one := command.service) is not None:
+            found.services[fold(one.service_id)] = one
+            if len(several(service, b"Ports")) > (0 if service.get(b"Port") else 1):
+                reason = "a service has one port in kvnode, so only the default port was restored"
+                self._omissions.add("port list", reason, f"{name}/{one.service_id}")
+        for each in command.checks:
+            if fold(each.node) != fold(name):
+                raise BadArchive(f"a check of {name[:60]!r} names another node")
+            found.checks[fold(each.check_id)] = each
+            if any(map(_part(check, b"Definition").get, _UNSUPPORTED_CHECKS)):
+                reason = "kvnode stores only HTTP, TCP and TTL definitions"
+                self._omissions.add("check definition", reason, f"{name}/{each.check_id}")
+
+    def _omit(self, node: str, service: Fields, check: Fields, reason: str) -> None:
+        if service:
+            omit_record(self._omissions, Service(node, text(service, b"ID"), ""), reason)
+        elif check:
+            omit_record(self._omissions, Check(node, text(check, b"CheckID"), ""), reason)
+        else:
+            self._omissions.add("node", reason, node)
+
+    def finish(self) -> tuple[ArchivedNode, ...]:
+        """Return the external nodes and the members."""
+        return tuple(map(self._finished, self._nodes.values()))
+
+    def _finished(self, found: _Collected) -> ArchivedNode:
+        # Earlier releases also marked an external node to which a client had added a serfHealth check.
+        health = found.checks.get(fold(MEMBER_CHECK))
+        is_member = found.is_marked and (health is None or health.is_local)
+        if is_member:
+            found.services.pop(fold(MEMBER_SERVICE), None)
+            found.checks.pop(fold(MEMBER_CHECK), None)
+        checks = []
+        for check in found.checks.values():
+            if check.service_id and fold(check.service_id) not in found.services:
+                omit_record(self._omissions, check, "its service was not restored")
+            else:
+                checks.append(_with_service_name(check, found.services))
+        return ArchivedNode(found.node, is_member, tuple(found.services.values()), tuple(checks))
 
 
-def _grouped(commands: list[Register], *, is_member: bool) -> Iterator[Registration]:
-    """Join each service with its checks."""
-    checks = [check for command in commands for check in command.checks]
-    of_service: dict[bytes, list[Check]] = {}
-    for check in checks:
-        of_service.setdefault(fold(check.service_id), []).append(check)
-    for check in of_service.pop(b"", ()):
-        yield Registration((check,), is_member)
-    for command in commands:
-        if command.service is not None:
-            own = of_service.pop(fold(command.service.service_id), ())
-            yield Registration((command.service, *own), is_member)
+def omit_record(omissions: Omissions, record: Service | Check, reason: str) -> None:
+    """Report a service or a check, unless it is one that every cluster creates for its own members."""
+    if isinstance(record, Service):
+        if record.service_id != MEMBER_SERVICE:
+            omissions.add("service", reason, f"{record.node}/{record.service_id}")
+    elif record.check_id != MEMBER_CHECK:
+        omissions.add("check", reason, f"{record.node}/{record.check_id}")
 
 
-def _registration(
-    fields: Fields, name: str, service: Fields, check: Fields, *, is_member: bool
-) -> Register:
-    node = Node(
+def _with_service_name(check: Check, services: dict[bytes, Service]) -> Check:
+    """Fill in the name and the tags of the check's service, if the archive does not state them."""
+    if check.service_name or not check.service_id:
+        return check
+    service = services[fold(check.service_id)]
+    return check._replace(service_name=service.name, service_tags=service.tags)
+
+
+def _node(fields: Fields, name: str) -> Node:
+    return Node(
         text(fields, b"ID"),
         name,
         text(fields, b"Address"),
         _pairs(fields, b"TaggedAddresses"),
         _pairs(fields, b"NodeMeta"),
+        *read_indexes(fields),
     )
-    command = Register(
-        name,
-        None if is_member else node,
-        _service(service, name) if service else None,
-        (_check(check, name, is_member=is_member),) if check else (),
-    )
-    try:
-        check_command(command)
-    except BadRequest as error:
-        raise BadArchive(f"the registration of {name[:60]!r} is not sound") from error
-    return command
 
 
-def find_missing(registry: Registry, registrations: tuple[Registration, ...]) -> list[Registration]:
-    """Return what an archive adds to a cluster: nothing that is there is changed.
-
-    Nodes that have another name by now are left out: they would lose that, and everything on it. So is what
-    was on a member while that has services which the archive does not know. Its programs have been replaced
-    since, and those of then would never be deregistered.
-    """
-    ids = {node.node_id: fold(node.name) for node in registry.nodes() if node.node_id}
-    archived = {
-        fold(one.node, one.service_id)
-        for registration in registrations
-        if isinstance(one := registration.records[0], Service)
-    }
-
-    @cache
-    def is_as_then(member: str) -> bool:
-        if registry.check(member, MEMBER_CHECK) is None:
-            return False
-        known = {fold(member, MEMBER_SERVICE), *archived}
-        return all(fold(member, one.service_id) in known for one in registry.services(member))
-
-    def adds(registration: Registration) -> bool:
-        first = registration.records[0]
-        if isinstance(first, Node):
-            name = fold(first.name)
-            return registry.node(first.name) is None and ids.get(first.node_id, name) == name
-        is_wanted = not registration.is_member or is_as_then(first.node)
-        return is_wanted and find_record(registry, AnyRecord.of(first)) is None
-
-    return list(filter(adds, registrations))
+def _default_port(fields: Fields) -> int:
+    """Return the default port of a service that has a list of ``Ports``; 0 if it has none."""
+    ports = [_part({b"Ports": port}, b"Ports") for port in several(fields, b"Ports")]
+    defaults = [port for port in ports if port.get(b"Default") is True] or ports
+    return _signed(defaults[0], b"Port") if defaults else 0
 
 
 def _service(fields: Fields, node: str) -> Service:
@@ -287,13 +304,15 @@ def _service(fields: Fields, node: str) -> Service:
         text(fields, b"Address"),
         tuple(sorted((name, text(at, b"Address"), _signed(at, b"Port")) for name, at in tagged)),
         _pairs(fields, b"Meta"),
-        _signed(fields, b"Port"),
+        _signed(fields, b"Port") or _default_port(fields),
         (_signed(weights, b"Passing"), _signed(weights, b"Warning")) if weights else (1, 1),
         fields.get(b"EnableTagOverride") is True,
+        *read_indexes(fields),
     )
 
 
-def _check(fields: Fields, node: str, *, is_member: bool) -> Check:
+def _check(fields: Fields, node: str) -> Check:
+    create_index, modify_index = read_indexes(fields)
     definition = _part(fields, b"Definition")
     headers = _part(definition, b"Header")
     return Check(
@@ -304,6 +323,8 @@ def _check(fields: Fields, node: str, *, is_member: bool) -> Check:
         text(fields, b"Notes"),
         text(fields, b"Output"),
         text(fields, b"ServiceID"),
+        text(fields, b"ServiceName"),
+        texts(fields, b"ServiceTags"),
         type=text(fields, b"Type"),
         definition=CheckDefinition(
             text(definition, b"HTTP"),
@@ -323,7 +344,9 @@ def _check(fields: Fields, node: str, *, is_member: bool) -> Check:
             number(definition, b"FailuresBeforeWarning", 0, INT64_MAX),
             number(definition, b"FailuresBeforeCritical", 0, INT64_MAX),
         ),
-        is_local=is_member and b"Local" in extra(fields),
+        is_local=b"Local" in extra(fields),
+        create_index=create_index,
+        modify_index=modify_index,
     )
 
 

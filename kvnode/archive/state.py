@@ -7,12 +7,13 @@ written.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import IO, Any, Final, NamedTuple
 
 import msgpack
 
 from kvnode.errors import BadArchive
+from kvnode.limits import ARCHIVE_RECORD, ARCHIVE_RECORD_VALUES, LimitError
 
 REGISTER: Final = 0
 SESSION: Final = 3
@@ -49,14 +50,22 @@ NAMES: Final = {
     27: "ACLAuthMethod",
     29: "ChunkingState",
     30: "FederationState",
+    31: "SystemMetadata",
+    32: "ServiceVirtualIP",
+    33: "FreeVirtualIP",
+    34: "KindServiceName",
+    35: "Peering",
+    38: "PeeringTrustBundle",
+    40: "PeeringSecret",
+    42: "Resource",
 }
 """The names that ``consul snapshot inspect`` shows."""
 
-RECORD_BYTES_MAX: Final = 64 << 20
-"""Also for records that are skipped."""
 _TYPE_MAX: Final = 127
-_ARRAY_MAX: Final = 1 << 20
-_MAP_MAX: Final = 1 << 16
+_READ_BYTES: Final = 256 << 10
+_ARRAY_TAGS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+_MAP_TAGS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
+"""The first bytes of an array and of a map in msgpack."""
 
 _UNREADABLE: Final = (ValueError, TypeError, msgpack.UnpackException, RecursionError)
 """What msgpack raises for malformed bytes; a map as the name of a member is a ``TypeError``."""
@@ -102,66 +111,120 @@ def indexes(value: Any) -> Fields:
     return {b"CreateIndex": value.create_index, b"ModifyIndex": value.modify_index}
 
 
+class _Window:
+    """A file that retains the bytes of the current record, so that they can be measured before decoding."""
+
+    def __init__(self, state: IO[bytes]) -> None:
+        self._state = state
+        self._data = bytearray()
+        self._data_at = 0
+        self.record_at = 0
+        """The position of the current record. Earlier bytes are released."""
+
+    def read(self, size: int) -> bytes:
+        del self._data[: self.record_at - self._data_at]
+        self._data_at = self.record_at
+        ARCHIVE_RECORD.check(len(self._data))
+        data = self._state.read(size)
+        self._data += data
+        return data
+
+    def until(self, end: int) -> bytearray:
+        """Return the bytes from ``record_at`` to ``end``."""
+        return self._data[self.record_at - self._data_at : end - self._data_at]
+
+
 class Reader:
-    """Reads a state once, record by record."""
+    """Reads ``state.bin`` once, record by record."""
 
     def __init__(self, state: IO[bytes], wanted: frozenset[int]) -> None:
-        """Read the header; of the records, decode only the ``wanted`` kinds.
+        """Read the header. Only records of the ``wanted`` kinds will be decoded.
 
         Raises:
-            BadArchive: There is no header.
+            BadArchive: The header is missing or unreadable.
         """
         self._wanted = wanted
-        self._unpacker = msgpack.Unpacker(
-            state,
-            raw=True,
-            strict_map_key=False,
-            read_size=256 << 10,
-            max_buffer_size=RECORD_BYTES_MAX,
-            max_str_len=RECORD_BYTES_MAX,
-            max_bin_len=RECORD_BYTES_MAX,
-            max_array_len=_ARRAY_MAX,
-            max_map_len=_MAP_MAX,
-            max_ext_len=RECORD_BYTES_MAX,
+        self._window = _Window(state)
+        # This unpacker only finds the boundaries of values. Skipping a value allocates nothing.
+        self._scanner = msgpack.Unpacker(
+            self._window, read_size=_READ_BYTES, max_buffer_size=2 * ARCHIVE_RECORD.maximum
         )
-        header = self._take("the header", self._unpacker.unpack)
+        try:
+            header = self._next_value(decode=True)
+        except (msgpack.OutOfData, *_UNREADABLE) as error:
+            raise _unreadable("the header", error) from error
         if not isinstance(header, dict):
-            raise BadArchive("state.bin begins with no header")
+            raise BadArchive("state.bin does not begin with a header")
         self.header: Fields = header
 
     def records(self) -> Iterator[Record]:
         """Yield every record.
 
         Raises:
-            BadArchive: One is not readable.
+            BadArchive: A record is unreadable or exceeds a limit.
         """
-        unpacker = self._unpacker
+        scanner = self._scanner
         while True:
-            at = unpacker.tell()
-            try:
-                kind = unpacker.unpack()
-            except msgpack.OutOfData:
-                if unpacker.tell() != at:
-                    raise BadArchive(f"state.bin ends inside a record, at {at}") from None
+            at = self._window.record_at = scanner.tell()
+            tag = scanner.read_bytes(1)
+            if not tag:
                 return
-            except _UNREADABLE as error:
-                raise BadArchive(f"state.bin is not readable at {at}: {error}") from error
-            if type(kind) is not int or not 0 <= kind <= _TYPE_MAX or unpacker.tell() != at + 1:
+            kind = tag[0]
+            if kind > _TYPE_MAX:
                 raise BadArchive(f"state.bin has no record at {at}")
             is_wanted = kind in self._wanted
-            read = unpacker.unpack if is_wanted else unpacker.skip
-            fields = self._take(f"the record at {at}", read)
+            try:
+                fields = self._next_value(decode=is_wanted)
+            except (msgpack.OutOfData, *_UNREADABLE) as error:
+                raise _unreadable(f"the record at {at}", error) from error
             if is_wanted and not isinstance(fields, dict):
-                raise BadArchive(f"the record at {at} of state.bin is no map")
-            yield Record(kind, fields, at, unpacker.tell() - at)
+                raise BadArchive(f"the record at {at} of state.bin is not a map")
+            yield Record(kind, fields, at, scanner.tell() - at)
 
-    def _take(self, what: str, read: Callable[[], Any]) -> Any:
-        try:
-            return read()
-        except msgpack.OutOfData:
-            raise BadArchive(f"state.bin ends inside {what}") from None
-        except _UNREADABLE as error:
-            raise BadArchive(f"{what} of state.bin is not readable: {error}") from error
+    def _next_value(self, *, decode: bool) -> Any:
+        self._window.record_at = self._scanner.tell()
+        self._scanner.skip()
+        if not decode:
+            return None
+        data = self._window.until(self._scanner.tell())
+        if len(data) > ARCHIVE_RECORD_VALUES.maximum:  # every value takes at least one byte
+            _check_value_count(data)
+        return msgpack.unpackb(data, raw=True, strict_map_key=False)
+
+
+def _unreadable(what: str, error: Exception) -> BadArchive:
+    if isinstance(error, msgpack.OutOfData):
+        return BadArchive(f"state.bin ends inside {what}")
+    problem = "too large" if isinstance(error, LimitError) else "not readable"
+    return BadArchive(f"{what} of state.bin is {problem}: {error}")
+
+
+def _check_value_count(data: bytearray) -> None:
+    """Count the values of a well-formed record without building them.
+
+    An empty array takes one byte in the file and 64 bytes in memory, so the size of a record is not enough
+    to limit the cost of decoding it.
+
+    Raises:
+        LimitError: There are too many values.
+    """
+    unpacker = msgpack.Unpacker(max_buffer_size=len(data))
+    unpacker.feed(data)
+    announced = 1
+    while (at := unpacker.tell()) < len(data):
+        if data[at] in _ARRAY_TAGS:
+            announced += unpacker.read_array_header()
+        elif data[at] in _MAP_TAGS:
+            announced += 2 * unpacker.read_map_header()
+        else:
+            unpacker.skip()
+        ARCHIVE_RECORD_VALUES.check(announced)
+
+
+def read_indexes(fields: Fields) -> tuple[int, int]:
+    """Return the create index and the modify index of a record, with ``1 <= create <= modify``."""
+    modify = max(1, number(fields, b"ModifyIndex"))
+    return min(max(1, number(fields, b"CreateIndex")), modify), modify
 
 
 def number(fields: Fields, name: bytes, lo: int = 0, hi: int = (1 << 64) - 1) -> int:
@@ -234,10 +297,43 @@ def as_json(value: Any) -> str:
         raise BadArchive("a record is nested too deeply") from error
 
 
+def exact_json(fields: Fields, value: Any) -> str:
+    """Return the JSON object that kvnode saved with a record, or else ``value`` converted to JSON.
+
+    kvnode saves the JSON text when msgpack cannot represent the object exactly.
+
+    Raises:
+        BadArchive: The text is not a JSON object, or ``value`` cannot be converted.
+    """
+    saved = text(extra(fields), b"JSON")
+    if not saved:
+        return as_json(value)
+    try:
+        ARCHIVE_RECORD_VALUES.check(saved.count(",") + saved.count("[") + saved.count("{"))
+        is_object = isinstance(json.loads(saved), dict)
+    except (ValueError, RecursionError) as error:
+        raise BadArchive(f"the JSON text of a record is not readable: {error}") from error
+    if not is_object:
+        raise BadArchive("the JSON text of a record is not an object")
+    return saved
+
+
+def exact_text(fields: Fields, name: bytes) -> str:
+    """Like ``text``, but keep lone surrogates, which earlier releases stored in JSON documents."""
+    return _with_surrogates(raw_bytes(fields, name))
+
+
+def _with_surrogates(data: bytes) -> str:
+    try:
+        return data.decode("utf-8", "surrogatepass")
+    except UnicodeDecodeError:
+        return data.decode("utf-8", "replace")
+
+
 def _plain(value: Any) -> Any:
     match value:
         case bytes():
-            return value.decode("utf-8", "replace")
+            return _with_surrogates(value)
         case dict():
             return {str(_plain(name)): _plain(member) for name, member in value.items()}
         case list():

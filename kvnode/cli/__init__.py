@@ -1,7 +1,8 @@
 """The command line: ``kvnode agent | dev | kv | members | operator | tls | version``.
 
 Results go to stdout, messages to stderr, so every command works in a pipe. ``--output json`` gives one JSON
-document per command. Exit codes: 0 success; 1 not found, refused or unreachable; 2 wrong usage.
+document per command. Exit codes: 0 success; 1 not found, refused or unreachable; 2 wrong usage; 3 a
+restore that skipped records.
 
 - ``main.py`` runs a command and turns errors into exit codes; ``loader.py`` finds the command by its name and
   imports no other; ``commands.py`` has them all.

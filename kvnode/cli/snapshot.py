@@ -10,7 +10,7 @@ from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import IO, Annotated, Final, NamedTuple
 
@@ -33,6 +33,7 @@ from kvnode.cli.output import (
     say,
 )
 from kvnode.cli.streams import stop_output
+from kvnode.client.results import RestoreReport, Skipped
 from kvnode.errors import BadArchive, BadRequest, KvnodeError
 
 app = typer.Typer(
@@ -75,7 +76,7 @@ def examine(file: IO[bytes], directory: str | None = None) -> Inspected:
     """
     with tempfile.TemporaryFile(dir=directory) as state:
         container = open_container(file, state, _STATE_BYTES_MAX, lambda _size: None)
-        loaded = load(container.state)
+        loaded = load(container.state, container.meta.index)
         container.state.seek(0)
         counts: Counter[int] = Counter()
         sizes: Counter[int] = Counter()
@@ -232,6 +233,8 @@ def verify(
         say(
             f"Sound: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
         )
+        for one in (*found.loaded.omissions, *found.loaded.acls.omissions):
+            say(f"a restore would have {Skipped(*one)}")
         if restore:
             _try_restore(archive, timeout)
     if output is Output.json:
@@ -255,42 +258,88 @@ def restore(
         bool,
         typer.Option(
             "--once",
-            help="Only where there are no keys yet; the key kvnode/restored then names the archive.",
+            help="Restore only if the cluster has no keys; the key kvnode/restored then names the archive.",
         ),
     ] = False,
+    replace_acls: Annotated[
+        bool,
+        typer.Option(
+            "--replace-acls",
+            help="Also replace all tokens, policies, roles, auth methods and binding rules.",
+        ),
+    ] = False,
+    bump_index: Annotated[
+        int,
+        typer.Option(
+            "--bump-index",
+            min=0,
+            help="Continue this far above the archive's index, to cover fencing tokens issued after it.",
+        ),
+    ] = 0,
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
-    """Replace everything in the cluster by what an archive holds. There is no way back but another archive.
+    """Replace keys, sessions, catalog and prepared queries with an archive's. This cannot be undone.
 
-    The archive is checked first; one that is damaged is not even sent. All nodes go on from the restored
-    state, or, should anything break on the way, from the old one.
+    The archive is verified before it is sent. All nodes switch to the restored state at one index, or keep
+    the old state. Agents keep their services, and a cluster that has ACLs keeps them unless --replace-acls
+    is given. Exits with 3 if the archive was restored, but some records were skipped.
 
-    Examples: kvnode snapshot restore backup.snap
+    Examples: kvnode snapshot restore backup.snap · kvnode snapshot restore --replace-acls backup.snap
     """
+    reports: list[RestoreReport] = []
     with _opened(file, timeout) as archive:
-        found = _examined(archive, file)
+        loaded = _examined(archive, file).loaded
         size = archive.seek(0, os.SEEK_END)
         with progress("restoring", size, in_bytes=True) as advance:
-            index = cluster.ask(
+            cluster.ask(
                 lambda kv: kv.restore_snapshot(
                     archive,
                     size,
                     progress=advance,
                     once=file.rstrip("/").rpartition("/")[2] if once else None,
                     timeout_s=timeout,
+                    replace_acls=replace_acls,
+                    bump_index=bump_index,
+                    on_report=reports.append,
                 )
             )
+    (report,) = reports
+    if report.atomic is None:  # an older server, which skips at least these records
+        known = tuple(Skipped(*one) for one in loaded.omissions)
+        report = replace(report, skipped=report.skipped + known)
     if output is Output.json:
-        emit_json({"index": index, "keys": found.loaded.keys, "sessions": found.loaded.sessions})
+        emit_json(asdict(report) | {"keys": loaded.keys, "sessions": loaded.sessions})
     else:
-        say(f"Restored snapshot: {found.loaded.keys} keys, {found.loaded.sessions} sessions")
-        if found.loaded.access:
-            say(
-                "its tokens and policies were taken over, unless the cluster has access rules of its own"
-            )
-        for name, count in found.loaded.skipped.items():
-            say(f"skipped {count} records of the kind {name}")
+        _print_report(report, loaded)
+    if report.skipped:
+        count = sum(one.count for one in report.skipped)
+        fail(f"the archive was restored, but {count} of its records were skipped", code=_INCOMPLETE)
+
+
+_INCOMPLETE: Final = 3
+"""The exit code of a restore that took effect without some records."""
+_ACL_MESSAGES: Final = {
+    "kept": "The cluster kept its own ACLs; --replace-acls restores the archive's",
+    "restored": "The archive's ACLs were restored",
+    "replaced": "The archive's ACLs replaced the cluster's",
+}
+
+
+def _print_report(report: RestoreReport, loaded: Loaded) -> None:
+    say(f"Restored snapshot: {loaded.keys} keys, {loaded.sessions} sessions")
+    if report.acls in _ACL_MESSAGES:
+        say(_ACL_MESSAGES[report.acls])
+    if internal := sorted(set(loaded.skipped) - {one.kind for one in loaded.omissions}):
+        say(f"Consul's internal records are not needed: {', '.join(internal)}")
+    if loaded.released:
+        say(
+            f"warning: {loaded.released} locks were released, because the archive lacks their sessions"
+        )
+    for warning in report.warnings:
+        say(f"warning: {warning}")
+    for skipped in report.skipped:
+        say(str(skipped))
 
 
 @contextmanager

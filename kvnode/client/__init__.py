@@ -50,7 +50,9 @@ if TYPE_CHECKING:
         Member,
         Page,
         RaftPeer,
+        RestoreReport,
         Revision,
+        Skipped,
     )
     from kvnode.client.sync import SyncChangeFeed, SyncIterator, SyncKvnodeClient
     from kvnode.client.tls import ClientTls
@@ -68,8 +70,10 @@ __all__ = [
     "Member",
     "Page",
     "RaftPeer",
+    "RestoreReport",
     "Revision",
     "Session",
+    "Skipped",
     "SyncChangeFeed",
     "SyncIterator",
     "SyncKvnodeClient",

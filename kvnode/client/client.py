@@ -13,7 +13,7 @@ from kvnode.client.holding import Lock, Session, follow_holder, hold_lock, hold_
 from kvnode.client.keys import Keys
 from kvnode.client.locks import Lease
 from kvnode.client.requester import Requester
-from kvnode.client.results import KVPair, Member, RaftPeer
+from kvnode.client.results import KVPair, Member, RaftPeer, RestoreReport
 from kvnode.client.routes import Consistency, make_query, milliseconds, raw_value
 from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
@@ -286,21 +286,36 @@ class KvnodeClient(Keys):
         progress: Callable[[int], None] = lambda _size: None,
         once: str | None = None,
         timeout_s: float = 600.0,
+        replace_acls: bool = False,
+        bump_index: int = 0,
+        on_report: Callable[[RestoreReport], None] | None = None,
     ) -> int:
-        """Replace everything in the cluster by what an archive holds; return at which index.
+        """Replace keys, sessions, catalog and prepared queries with an archive's; return the new index.
 
         Args:
-            archive: Can be sought; read from its beginning.
-            size: Its bytes.
-            progress: Called with the number of bytes sent just now.
-            once: Only where there are no keys yet; the key ``kvnode/restored`` then holds this text.
-            timeout_s: For all of it.
+            archive: A seekable file; it is read from its beginning.
+            size: Its size in bytes.
+            progress: Called with the size of each block that was sent.
+            once: Restore only if the cluster has no keys. The key ``kvnode/restored`` gets this value.
+            timeout_s: For the whole restore.
+            replace_acls: Also replace the ACLs. By default a cluster that has ACLs keeps them.
+            bump_index: Continue this far above the archive's index, to cover the indexes and fencing tokens
+                that were issued after it was saved.
+            on_report: Called with the server's report. By default skipped records are logged as warnings.
         """
         connections = await self.requester.open()
         from kvnode.client import snapshots
 
         return await snapshots.restore(
-            connections, archive, size, progress, once=once, timeout_s=timeout_s
+            connections,
+            archive,
+            size,
+            progress,
+            once=once,
+            timeout_s=timeout_s,
+            replace_acls=replace_acls,
+            bump_index=bump_index,
+            on_report=on_report,
         )
 
 

@@ -316,3 +316,33 @@ def _peer(item: dict[str, Any]) -> RaftPeer:
         voter=bool(item["Voter"]),
         last_index=int(item.get("LastIndex", 0)),
     )
+
+
+@dataclass(frozen=True, slots=True)
+class Skipped:
+    """Records of one kind that a restore left out for one reason."""
+
+    kind: str
+    reason: str
+    count: int
+    names: tuple[str, ...]
+    """The names or IDs of up to 1,000 of them."""
+
+    def __str__(self) -> str:
+        more = self.count - len(self.names)
+        listed = ", ".join(self.names) + (f" and {more} more" if self.names and more else "")
+        return f"skipped {self.kind} ({self.count}): {self.reason}" + (listed and f": {listed}")
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreReport:
+    """The server's report of a restore that took effect."""
+
+    index: int
+    atomic: bool | None
+    """Whether all records took effect at ``index``. None if the server does not report it."""
+    acls: str
+    """What happened to the archive's ACLs: ``restored``, ``replaced``, ``kept`` (the cluster kept its own),
+    ``none``, ``left out`` or ``unknown``."""
+    skipped: tuple[Skipped, ...]
+    warnings: tuple[str, ...]

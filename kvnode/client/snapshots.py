@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import logging
 from collections.abc import AsyncGenerator, Callable
 from typing import IO, Any, Final
 
@@ -11,6 +13,7 @@ import aiohttp
 from kvnode.client.connections import Connections, from_exception
 from kvnode.client.failures import from_answer
 from kvnode.client.origin import is_success, number_in
+from kvnode.client.results import RestoreReport, Skipped
 from kvnode.client.routes import route_url, shown
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
 
@@ -47,8 +50,14 @@ async def restore(
     *,
     once: str | None,
     timeout_s: float,
+    replace_acls: bool = False,
+    bump_index: int = 0,
+    on_report: Callable[[RestoreReport], None] | None = None,
 ) -> int:
-    """Send an archive; return the index of the restore. See ``KvnodeClient.restore_snapshot``."""
+    """Upload an archive, and return the index of the restore. See ``KvnodeClient.restore_snapshot``."""
+    options = {"acls": "replace"} if replace_acls else {}
+    if bump_index:
+        options["bump-index"] = str(bump_index)
 
     async def pieces() -> AsyncGenerator[bytes, None]:
         archive.seek(0)
@@ -57,13 +66,44 @@ async def restore(
             progress(len(data))
 
     async def receive(response: aiohttp.ClientResponse) -> int:
-        if said := await response.read():
-            raise RemoteProtocolError(f"not the empty answer to a restore, but {said[:200]!r}")
-        return number_in(response.headers, "X-Kvnode-Index")
+        body = await response.read()
+        index = number_in(response.headers, "X-Kvnode-Index")
+        report = _read_report(body) if body else _without_report(index, tuple(options))
+        (on_report or _warn_if_incomplete)(report)
+        return index
 
     length = {"Content-Length": str(size)}
-    query = {} if once is None else {"once": once}
+    query = {"report": "", **options} | ({} if once is None else {"once": once})
     return await _anywhere(connections, "PUT", query, pieces, receive, timeout_s, length)
+
+
+def _read_report(body: bytes) -> RestoreReport:
+    try:
+        report = json.loads(body)
+        skipped = [
+            Skipped(one["Kind"], one["Reason"], one["Count"], tuple(one["Names"]))
+            for one in report["Skipped"]
+        ]
+        messages = tuple(report["Warnings"])
+        return RestoreReport(
+            report["Index"], report["Atomic"], report["ACLs"], tuple(skipped), messages
+        )
+    except (ValueError, TypeError, KeyError) as error:
+        raise RemoteProtocolError(
+            f"the response is not the report of a restore: {body[:200]!r}"
+        ) from error
+
+
+def _without_report(index: int, options: tuple[str, ...]) -> RestoreReport:
+    """Describe a restore by Consul or by kvnode before 0.3.0, which ignore parameters that they lack."""
+    ignored = Skipped("option", "the server requires kvnode 0.3.0 for it", len(options), options)
+    warning = "the server does not report what it restored or skipped"
+    return RestoreReport(index, None, "unknown", (ignored,) if options else (), (warning,))
+
+
+def _warn_if_incomplete(report: RestoreReport) -> None:
+    for skipped in report.skipped:
+        logging.getLogger("kvnode.client").warning("the restore %s", skipped)
 
 
 async def _anywhere(

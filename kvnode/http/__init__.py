@@ -46,7 +46,6 @@ Where to look
   a time, those of keys with ``key_lists``, others with ``items``; ``shared`` keeps what was made of the
   newest state for whoever asks the same; ``kvnode.turns`` gives each kind of such work its share of a turn.
 - ``connections``: the two shells. ``server`` listens and closes, ``gate`` counts what clients pile up.
-- ``restoring``: what a restore does, from a checked archive to the last entry of the log.
 - ``registry``: what may stand in a registration's body, how it is shown, Consul's filter expressions.
 - ``errors`` turns every error into an answer. ``golang``, ``session_ids`` and ``paths`` hold the pieces of Go
   that show through Consul's API.

@@ -251,7 +251,7 @@ class Meta(NamedTuple):
     """Bytes to which the leader trims. Twice as many there are never: what would not fit is not recorded,
     and the window begins anew behind it."""
     index_offset: int = 0
-    """Added to the log index of an entry to get its data index. A restore raises it, and nothing lowers it."""
+    """Added to the log index of an entry to get its data index. Only a restore changes it, upwards."""
 
     @property
     def data_index(self) -> int:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import importlib
 import io
 import random
+import tracemalloc
 from contextlib import closing
 from typing import Any
 
 import pytest
 
-from kvnode.archive import Loaded, Meta, load, registry, state_chunks, write_container
+from kvnode.archive import Loaded, Meta, load, state_chunks, write_container
 from kvnode.archive.load import PIECE_BYTES
 from kvnode.errors import BadArchive
+from kvnode.limits import ARCHIVE_MEMORY
 from kvnode.store.commands import Command
 from kvnode.store.fields import INT64_MAX
 from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
@@ -55,7 +57,7 @@ def test_what_a_real_consul_wrote_is_understood() -> None:
     found = loaded(state())
     assert (found.keys, found.sessions, found.released) == (4, 1, 0)
     assert found.skipped == {"Autopilot": 1, "ChunkingState": 1}
-    assert [one.records[0].name for one in found.registrations] == ["ca"]
+    assert [one.node.name for one in found.catalog] == ["ca"]
     store = restore(state())
     lock = store.get(b"lock")
     assert lock is not None
@@ -226,7 +228,8 @@ BAD: dict[str, bytes] = {
     "a huge key": state([key(b"a" * 70_000)]),
     "a huge value": state([key(b"a", bytes((8 << 20) + 1))]),
     "a session twice": state([session(), session()]),
-    "a huge session": state([session(Name=bytes(70_000))]),
+    "an index near the end of 64 bits": state([key(b"a", ModifyIndex=2**63)]),
+    "saved JSON that is not an object": state([(7, {b"Kvnode": {b"JSON": b"[]"}})]),
     "a session id that is too short": state([session(ID=b"abc")]),
     "a session id that is no ASCII": state([session(ID="ç".encode() * 18)]),
     "a node with a NUL": state([session(Node=b"a\0b")]),
@@ -258,16 +261,44 @@ def test_what_cannot_be_is_refused_before_any_piece(content: bytes) -> None:
 def test_what_is_held_in_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """RC-67: what has no order, and sessions; keys in order may be as many as one likes."""
     module = importlib.import_module("kvnode.archive.load")  # its name is also the function's
-    monkeypatch.setattr(module, "SESSIONS_MAX", 3)
+    monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=4000))
     monkeypatch.setattr(module, "UNSORTED_KEYS_MAX", 3)
     ids = [b"%08d-0000-4000-8000-000000000000" % number for number in range(4)]
     assert loaded(state([session(ID=one) for one in ids[:3]])).sessions == 3
-    with pytest.raises(BadArchive, match="more than 3 sessions"):
+    with pytest.raises(BadArchive, match="the limit is 4000 bytes"):
         loaded(state([session(ID=one) for one in ids]))
     names = [key(b"%d" % number) for number in range(6)]
     assert loaded(state(names)).keys == 6
     with pytest.raises(BadArchive, match="not in order"):
         loaded(state(names[::-1]))
+
+
+@pytest.mark.parametrize("place", ["header", "key", "query"])
+def test_a_record_with_too_many_values_is_rejected_without_being_decoded(
+    place: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An empty array takes one byte in the file and 64 in memory."""
+    module = importlib.import_module("kvnode.archive.state")
+    limit = module.ARCHIVE_RECORD_VALUES._replace(maximum=5000)
+    monkeypatch.setattr(module, "ARCHIVE_RECORD_VALUES", limit)
+    assert loaded(state([key(b"a", bytes(100_000))])).keys == 1, "a long value counts once"
+    record = b"\x81\xa1a\xdc\x03\xe8" + (b"\xdc\x03\xe8" + b"\x90" * 1000) * 1000
+    content = {"header": b"", "key": state([]) + b"\x02", "query": state([]) + b"\x07"}[place]
+    tracemalloc.start()
+    try:
+        with pytest.raises(BadArchive, match="number of values in one record"):
+            loaded(content + record)
+        assert tracemalloc.get_traced_memory()[1] < 8 * len(record)
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_record_above_the_size_limit_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    module = importlib.import_module("kvnode.archive.state")
+    monkeypatch.setattr(module, "ARCHIVE_RECORD", module.ARCHIVE_RECORD._replace(maximum=1 << 20))
+    assert loaded(state([(12, {b"a": [bytes(1000)] * 900})] * 4)).skipped == {"Intention": 4}
+    with pytest.raises(BadArchive, match="the size of one record"):
+        loaded(state([(12, {b"a": [bytes(1000)] * 2000})]))
 
 
 def registered(node: bytes, **members: Any) -> tuple[int, dict[bytes, Any]]:
@@ -277,7 +308,8 @@ def registered(node: bytes, **members: Any) -> tuple[int, dict[bytes, Any]]:
 
 def test_only_nodes_without_an_agent_are_held_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a large cluster, hardly any."""
-    monkeypatch.setattr(registry, "BYTES_MAX", 10_000)
+    module = importlib.import_module("kvnode.archive.load")
+    monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=10_000))
     agent = {b"CheckID": b"serfHealth", b"Name": b"Serf Health Status"}
     service = {b"ID": b"s", b"Service": b"s"}
     members = [
@@ -292,9 +324,9 @@ def test_only_nodes_without_an_agent_are_held_in_memory(monkeypatch: pytest.Monk
     ]
     foreign = registered(b"db", PeerName=b"other", Check=agent)
     found = loaded(state([*members, registered(b"db"), foreign]))
-    assert [one.records[0].name for one in found.registrations] == ["db"]
-    assert found.skipped == {"Register": 31}
-    with pytest.raises(BadArchive, match="more than 10000 bytes"):
+    assert [one.node.name for one in found.catalog] == ["db"]
+    assert [(one.kind, one.count) for one in found.omissions] == [("service", 20)]
+    with pytest.raises(BadArchive, match="the limit is 10000 bytes"):
         loaded(state([registered(b"db-%d" % number) for number in range(10)]))
 
 

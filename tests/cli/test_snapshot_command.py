@@ -84,7 +84,7 @@ def test_json_of_save_and_restore(run: Run, file: Path) -> None:
 def test_what_is_skipped_is_said(run: Run, file: Path) -> None:
     file.write_bytes(archive())
     restored = run("snapshot", "restore", str(file))
-    assert "skipped 1 records of the kind Autopilot" in restored.stderr
+    assert "internal records are not needed: Autopilot, ChunkingState" in restored.stderr
 
 
 @pytest.mark.slow

@@ -125,36 +125,6 @@ async def test_a_restore_once_replaces_nothing_that_was_written_meanwhile(node: 
     assert (await node.wire("GET", "/v1/kv/new")).status == 200
 
 
-async def test_services_of_a_member_come_back_to_it(node: Node) -> None:
-    """Unless its programs have been replaced since."""
-
-    async def registered() -> Any:
-        checks = (await node.wire("GET", "/v1/agent/checks")).json
-        return (await node.wire("GET", "/v1/agent/services")).json, checks
-
-    async def register(**body: Any) -> None:
-        answer = await node.wire("PUT", "/v1/agent/service/register", json.dumps(body))
-        assert answer.status == 200
-
-    await register(Name="web", Check={"TTL": "30s"})
-    await register(Name="db", Check={"HTTP": "http://localhost/", "Interval": "9s"})
-    await node.wire("PUT", "/v1/agent/check/register", b'{"Name":"disk","TTL":"1h"}')
-    before = await registered()
-    await node.wire("PUT", "/v1/agent/maintenance?enable=true")
-    archive = (await node.wire("GET", PATH)).body
-    await node.wire("PUT", "/v1/agent/maintenance?enable=false")
-    await node.wire("PUT", "/v1/agent/service/deregister/web")
-    await node.wire("PUT", "/v1/agent/check/deregister/disk")
-    assert (await node.wire("PUT", PATH, archive)).status == 200
-    assert await registered() == before
-    assert (await node.wire("PUT", "/v1/agent/check/pass/service:web")).status == 200
-    await node.wire("PUT", "/v1/agent/service/deregister/web")
-    await register(Name="web", ID="web-2")
-    now = await registered()
-    assert (await node.wire("PUT", PATH, archive)).status == 200
-    assert await registered() == now
-
-
 async def test_who_registers_meanwhile_keeps_what_is_registered(node: Node) -> None:
     body = {"Node": "db-1", "Address": "10.0.0.7", "Service": {"Service": "pg", "Port": 1}}
     await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
@@ -430,9 +400,20 @@ async def test_a_newer_restore_wins_and_the_older_one_is_told(node: Node) -> Non
     assert (await node.wire("GET", "/v1/kv/kept")).status == 200
 
 
+def hold_from_first_write(node: Node) -> None:
+    write = node.replica.write
+
+    def holding(command: Any, done: Any) -> None:
+        if not node.replica.commands:
+            node.replica.held = []
+        write(command, done)
+
+    node.replica.write = holding  # type: ignore[method-assign]
+
+
 @pytest.mark.usefixtures("hurried")
 async def test_a_client_that_hangs_up_gives_its_restore_up(node: Node) -> None:
-    node.replica.held = []
+    hold_from_first_write(node)
     _, writer = await node.connect()
     data = archive()
     writer.write(
@@ -448,7 +429,7 @@ async def test_a_client_that_hangs_up_gives_its_restore_up(node: Node) -> None:
 
 
 async def test_one_restore_at_a_time(node: Node) -> None:
-    node.replica.held = []
+    hold_from_first_write(node)
     first = asyncio.create_task(put(node))
     await until(lambda: node.replica.commands)
     refused = await node.wire("PUT", PATH, archive())

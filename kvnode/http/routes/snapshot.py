@@ -30,6 +30,8 @@ from kvnode.archive import (
     state_chunks,
     write_container,
 )
+from kvnode.backup.report import ClusterHasKeys, RestoreFailed, RestoreOptions, RestoreReport
+from kvnode.backup.restore import restore
 from kvnode.errors import (
     BadArchive,
     InvariantBroken,
@@ -41,14 +43,14 @@ from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import Stream, Upload, close_spool, leave_room, open_spool
 from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.context import HttpContext
-from kvnode.http.messages import VARY, Refusal, Response
+from kvnode.http.messages import VARY, Refusal, Response, json_answer
 from kvnode.http.needs import ACL_WRITE
 from kvnode.http.operations import Request
-from kvnode.http.parameters import CONSISTENT, DC, FLAG, Parameter
+from kvnode.http.parameters import CONSISTENT, DC, FLAG, NUMBER, Parameter
 from kvnode.http.query import Options
-from kvnode.http.restoring import Restore
 from kvnode.http.router import Route
 from kvnode.http.runner import read_head
+from kvnode.limits import RESTORE_INDEX_BUMP, LimitError
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.engine import Engine
 from kvnode.store.view import View
@@ -58,9 +60,22 @@ _LOG = structlog.get_logger("kvnode.http")
 _TYPE: Final = b"Content-Type: application/x-gzip\r\n"
 UNPACKED_FACTOR: Final = 16
 """An archive may unpack to so many times of what may be sent; text shrinks to a tenth."""
-_ONCE: Final = Parameter(
-    "once",
-    "Only where there are no keys yet, else 409. The key `kvnode/restored` then holds this text.",
+_RESTORE: Final = (
+    Parameter(
+        "once",
+        "Restore only if the cluster has no keys, otherwise 409. The key `kvnode/restored` gets this value.",
+    ),
+    Parameter(
+        "acls",
+        "`replace`: replace the cluster's ACLs with the archive's. By default existing ACLs are kept.",
+        {"type": "string", "enum": ["replace"]},
+    ),
+    Parameter(
+        "bump-index",
+        "Continue this far above the archive's index, to cover indexes issued after it was saved.",
+        NUMBER,
+    ),
+    Parameter("report", "Respond with a JSON report that names everything that was skipped.", FLAG),
 )
 _UNCONFIRMED: Final = Parameter(
     "unconfirmed",
@@ -96,7 +111,7 @@ class SnapshotRoutes:
         return (
             Route("GET", path, self.save, reads, needs=ACL_WRITE),
             Route("PUT", path + "/confirm", self.confirm, (DC,), needs=ACL_WRITE),
-            Route("PUT", path, self.restore, (_ONCE, DC), upload=True, needs=ACL_WRITE),
+            Route("PUT", path, self.restore, (*_RESTORE, DC), upload=True, needs=ACL_WRITE),
         )
 
     def _need_leader(self) -> None:
@@ -204,8 +219,8 @@ class SnapshotRoutes:
     # -- restoring ------------------------------------------------------------------------------
 
     async def restore(self, request: Request) -> Response:
-        """Replace the whole state, on every node."""
-        once = request.options.judged().first("once")
+        """Replace the state of the cluster with the content of an archive."""
+        options = _restore_options(request.options.judged())
         self._need_leader()
         upload = request.upload
         assert upload is not None, "the route asks for it"
@@ -219,13 +234,16 @@ class SnapshotRoutes:
                 if self._settings.acl_enabled:
                     await catch_up(self._replica)
                     self._judge_again(request)
-                index = await Restore(self._replica).run(loaded, once)
-                return Response(200, VARY + b"X-Kvnode-Index: %d\r\n" % index)
+                report = await restore(self._replica, loaded, options)
+                return _restored(report, with_body="report" in request.options.values)
             finally:
                 await close_spool(state)
         except BadArchive as problem:
             _LOG.warning("snapshot_refused", reason=str(problem), size=upload.size)
             raise Refusal(500, str(problem)) from problem
+        except RestoreFailed as failure:
+            status = 409 if isinstance(failure, ClusterHasKeys) else 500
+            raise Refusal(status, str(failure)) from failure
         finally:
             self._restoring = False
 
@@ -244,9 +262,40 @@ class SnapshotRoutes:
             # compressed better than the archive, so a restore that fails this check cannot fit.
             leave_room(self._settings, 2 * upload.size, "restore")
             container: Container = open_container(upload.file, state, limit, checkpoint)
-            return load(container.state)
+            return load(container.state, container.meta.index)
 
         return await _in_thread(work, stop)
+
+
+def _restore_options(options: Options) -> RestoreOptions:
+    acls = options.first("acls")
+    if acls not in (None, "replace"):
+        raise Refusal(400, 'Invalid acls: the only value is "replace"')
+    bump = options.number("bump-index") or 0
+    try:
+        RESTORE_INDEX_BUMP.check(bump)
+    except LimitError as error:
+        raise Refusal(400, str(error)) from error
+    return RestoreOptions(options.first("once"), acls == "replace", bump)
+
+
+def _restored(report: RestoreReport, *, with_body: bool) -> Response:
+    """Build the response to a restore. Consul's has no body, and released clients insist on that."""
+    skipped = sum(one.count for one in report.skipped)
+    head = b"X-Kvnode-Index: %d\r\nX-Kvnode-Skipped: %d\r\n" % (report.index, skipped)
+    if not with_body:
+        return Response(200, VARY + head)
+    document = {
+        "Index": report.index,
+        "Atomic": report.is_atomic,
+        "ACLs": report.acls,
+        "Skipped": [
+            {"Kind": one.kind, "Reason": one.reason, "Count": one.count, "Names": list(one.names)}
+            for one in report.skipped
+        ],
+        "Warnings": list(report.warnings),
+    }
+    return json_answer(document, head=head)
 
 
 async def _in_thread(work: Callable[[], T], stop: threading.Event) -> T:

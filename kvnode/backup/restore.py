@@ -1,0 +1,183 @@
+"""Runs a restore: stages every record of an archive, and switches to them at one index."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from typing import Final, NamedTuple
+
+import structlog
+
+from kvnode.acl.directory import has_rules
+from kvnode.acl.documents import BOOTSTRAP, KINDS, Token
+from kvnode.archive import Loaded
+from kvnode.archive.access import AclRecord
+from kvnode.archive.omissions import Omissions
+from kvnode.archive.registry import ArchivedNode
+from kvnode.backup.catalog import report_ended_sessions, select_catalog
+from kvnode.backup.legacy import restore_in_steps
+from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, RestoreReport
+from kvnode.backup.staging import Staging
+from kvnode.errors import BadRequest, LevelTooLow, Overloaded
+from kvnode.prepared_queries import rows_with
+from kvnode.replica.facade import ReplicaFacade
+from kvnode.store.acl import RULES_CHANGED, AclPut, encode_acl_row, read_acl_index, read_acl_row
+from kvnode.store.engine import Row
+from kvnode.store.registry_records import check_key, encode_record, node_key, service_key
+from kvnode.store.restore import header_row
+from kvnode.store.restore_catalog import AclMode
+from kvnode.store.results import Refused
+from kvnode.store.view import View
+
+_LOG = structlog.get_logger("kvnode.backup")
+
+COMPLETE_LEVEL: Final = 2
+"""The feature level from which a restore stages every kind of record."""
+_FINISH_ATTEMPTS: Final = 50
+"""How often the final entry is proposed while other clients keep changing the ACLs."""
+_ACL_OUTCOMES: Final[dict[AclMode, AclOutcome]] = {
+    AclMode.KEEP: "kept",
+    AclMode.ADD: "restored",
+    AclMode.REPLACE: "replaced",
+}
+
+
+async def restore(replica: ReplicaFacade, loaded: Loaded, options: RestoreOptions) -> RestoreReport:
+    """Restore an archive into the cluster of ``replica``.
+
+    At feature level 2 an error means that nothing has changed, unless its ``took_effect`` is ``"unknown"``:
+    then either nothing has changed or everything has. The same holds if the task is cancelled.
+
+    Raises:
+        ClusterHasKeys: ``options.once`` is set, and the cluster has keys.
+        RestoreFailed: Another restore began, or the archive contradicts itself.
+        BadRequest: An option cannot be used with this archive or at the cluster's feature level.
+        NotNow: The cluster is unavailable, or a node has no disk space.
+    """
+    with closing(Staging(replica)) as staging:
+        await staging.catch_up()
+        if replica.store.level() >= COMPLETE_LEVEL:
+            report = await _restore_at_once(staging, loaded, options)
+        elif options.replace_acls or options.bump_index:
+            raise LevelTooLow(
+                "replacing the ACLs and bumping the index require feature level 2; finish the upgrade first "
+                "(kvnode operator upgrade status)"
+            )
+        else:
+            report = await restore_in_steps(staging, loaded, options)
+    if report.acls in ("restored", "replaced"):
+        report = report._replace(
+            skipped=report.skipped + loaded.acls.omissions,
+            warnings=report.warnings + loaded.acls.warnings,
+        )
+    _log(report, loaded)
+    return report
+
+
+class _Plan(NamedTuple):
+    """The rows to stage besides sessions and keys."""
+
+    acl_mode: AclMode
+    acls: tuple[AclRecord, ...]
+    catalog: list[ArchivedNode]
+
+
+async def _restore_at_once(
+    staging: Staging, loaded: Loaded, options: RestoreOptions
+) -> RestoreReport:
+    omissions = Omissions(loaded.omissions)
+    plan = await staging.read(partial(_plan, loaded, options, omissions))
+    highest = loaded.highest_index + options.bump_index
+    rows = _rows(highest, plan, loaded)
+    await staging.stage(loaded.pieces(highest, *options.marker, before=rows))
+    await staging.await_prepared()
+    await staging.read(
+        partial(report_ended_sessions, loaded, plan.catalog, omissions, is_complete=True)
+    )
+    index, acl_mode = await _finish(staging, plan.acl_mode, if_no_keys=options.once is not None)
+    acls = _ACL_OUTCOMES[acl_mode] if loaded.acls.records or loaded.acls.omissions else "none"
+    return RestoreReport(index, True, acls, omissions.all(), ())
+
+
+def _plan(loaded: Loaded, options: RestoreOptions, omissions: Omissions, view: View) -> _Plan:
+    if options.once is not None and view.meta.count:
+        raise ClusterHasKeys(view.meta.count)
+    catalog = select_catalog(view, loaded.catalog, omissions)
+    records = loaded.acls.records
+    if not options.replace_acls:
+        if has_rules(view):
+            return _Plan(AclMode.KEEP, (), catalog)
+        return _Plan(AclMode.ADD, records, catalog)
+    if not any(one.row.kind == KINDS[Token] for one in records):
+        raise BadRequest("the ACLs cannot be replaced, because the archive has no tokens")
+    has_marker = any(one.row[:2] == BOOTSTRAP for one in records)
+    if not has_marker and read_acl_row(view.get, *BOOTSTRAP) is not None:
+        # Without this row, any client could bootstrap again and get a management token.
+        records += (AclRecord(AclPut(*BOOTSTRAP, b"")),)
+    return _Plan(AclMode.REPLACE, records, catalog)
+
+
+def _rows(highest: int, plan: _Plan, loaded: Loaded) -> Iterator[Row]:
+    """Yield the header, the ACL table and the catalog in the order in which they are staged."""
+    yield header_row(highest)
+    queries = [
+        AclRecord(row, query.create_index, query.modify_index)
+        for query in loaded.queries
+        for row in rows_with(query)
+    ]
+    yield from sorted(encode_acl_row(*one) for one in (*plan.acls, *queries))
+    nodes = {node_key(one.node.name): one.node for one in plan.catalog if not one.is_member}
+    services = {
+        service_key(one.node, one.service_id): one for node in plan.catalog for one in node.services
+    }
+    checks = {
+        check_key(one.node, one.check_id): one for node in plan.catalog for one in node.checks
+    }
+    for table in (nodes, services, checks):
+        for raw in sorted(table):
+            yield raw, encode_record(raw, table[raw])
+
+
+async def _finish(staging: Staging, mode: AclMode, *, if_no_keys: bool) -> tuple[int, AclMode]:
+    """Propose the final entry; return its index, and what it did with the ACLs.
+
+    ACLs are added only to a cluster that has none of its own. The entry is refused if the ACLs changed after
+    that was checked, and then the check is repeated.
+    """
+    for _ in range(_FINISH_ATTEMPTS):
+        as_of = 0
+        if mode == AclMode.ADD:
+            as_of, has_acls = await staging.read(
+                lambda view: (read_acl_index(view.get), has_rules(view))
+            )
+            mode = AclMode.KEEP if has_acls else mode
+        outcome = await staging.finish(acls=int(mode), acls_as_of=as_of, if_no_keys=if_no_keys)
+        if not isinstance(outcome, Refused):
+            return outcome, mode
+        if outcome.reason != RULES_CHANGED:
+            raise ClusterHasKeys(outcome.number)
+    raise Overloaded("the ACLs keep changing; nothing was restored")
+
+
+def _log(report: RestoreReport, loaded: Loaded) -> None:
+    _LOG.info(
+        "snapshot_restored",
+        index=report.index,
+        atomic=report.is_atomic,
+        keys=loaded.keys,
+        sessions=loaded.sessions,
+        skipped=sum(one.count for one in report.skipped),
+        locks_released=loaded.released,
+        access_rules=report.acls,
+    )
+    for one in report.skipped:
+        _LOG.warning(
+            "restore_skipped",
+            kind=one.kind,
+            count=one.count,
+            reason=one.reason,
+            names=one.names[:20],
+        )
+    for warning in report.warnings:
+        _LOG.warning("restore_warning", warning=warning)

@@ -1,0 +1,180 @@
+"""Proposes the entries of one restore, and retries them while leaders change."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from kvnode.backup.report import RestoreFailed
+from kvnode.errors import DiskNearlyFull, InvariantBroken, KvnodeError, NotNow, Timeout
+from kvnode.ports import Done
+from kvnode.replica.facade import Consistency, ReplicaFacade
+from kvnode.store.commands import Command
+from kvnode.store.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.results import Refused, Result
+from kvnode.store.view import View
+
+T = TypeVar("T")
+
+RETRY_S: Final = 0.2
+STALLED_S: Final = 60.0
+"""A restore is abandoned when one step fails for this long."""
+FINISH_S: Final = 600.0
+"""The same for the final entry, because building a large state takes a while."""
+WINDOW_BYTES: Final = 6 << 20
+"""Pieces are proposed without waiting for earlier ones until this many bytes are unconfirmed."""
+_PREPARED_PER_PIECE_S: Final = 0.1
+"""The restore does not wait for a voter that takes longer than this to prepare a piece."""
+
+
+class Staging:
+    """The log entries of one restore."""
+
+    def __init__(self, replica: ReplicaFacade) -> None:
+        """Choose an ID for the restore. Nothing is proposed yet."""
+        self._replica = replica
+        self._id = str(uuid.uuid4())
+        self._pieces = 0
+        self._has_begun = False
+
+    async def stage(self, pieces: Iterator[bytes]) -> int:
+        """Stage ``pieces`` after those of earlier calls, and return the index of the last one.
+
+        Raises:
+            RestoreFailed: Another restore began.
+            KvnodeError: A piece could not be committed.
+        """
+        self._has_begun = True
+        window: deque[tuple[RestorePiece, asyncio.Future[Result | KvnodeError]]] = deque()
+        index = 0
+        while (data := await asyncio.to_thread(next, pieces, None)) is not None:
+            piece = RestorePiece(self._id, self._pieces, data)
+            self._pieces += 1
+            window.append((piece, _call(partial(self._replica.write, piece))))
+            while sum(len(sent.data) for sent, _ in window) >= WINDOW_BYTES:
+                index = await self._confirm(*window.popleft())
+        while window:
+            index = await self._confirm(*window.popleft())
+        return index
+
+    async def _confirm(
+        self, piece: RestorePiece, sent: asyncio.Future[Result | KvnodeError]
+    ) -> int:
+        """Wait until a piece is staged. All earlier pieces are."""
+        result = await sent
+        if isinstance(result, KvnodeError) and not _is_temporary(result):
+            raise result
+        if isinstance(result, KvnodeError) or not result.value:
+            # The store also rejects a piece that overtook its predecessor, which cannot happen this time.
+            try:
+                result = await self.write(piece)
+            except Timeout as error:  # the piece may be staged, but no read can see it
+                raise Timeout(
+                    f"the archive could not be staged ({error})", took_effect="no"
+                ) from error
+        if not result.value:
+            raise RestoreFailed(_SUPERSEDED)
+        return result.index
+
+    async def await_prepared(self) -> None:
+        """Wait until the voters have built most of the new state, because the final entry blocks writes.
+
+        Raises:
+            DiskNearlyFull: A voter has no space for the new state.
+        """
+        wait_s = min(self._pieces * _PREPARED_PER_PIECE_S, STALLED_S)
+        await _result(partial(self._replica.await_restore_prepared, wait_s))
+
+    async def finish(self, **conditions: Any) -> int | Refused:
+        """Propose the final entry with these fields of ``RestoreFinish``; return its index, or its refusal.
+
+        Raises:
+            RestoreFailed: Another restore began, or the staged rows are inconsistent.
+            NotNow: The entry was not confirmed; ``took_effect`` states whether it may have been committed.
+        """
+        result = await self.write(RestoreFinish(self._id, self._pieces, **conditions), FINISH_S)
+        if isinstance(result.value, Refused):
+            return result.value
+        if result.value is None:
+            raise RestoreFailed("the archive contradicts itself")
+        if not result.value:
+            raise RestoreFailed(_SUPERSEDED)
+        self._has_begun = False
+        return result.index
+
+    def close(self) -> None:
+        """Drop the pieces of an unfinished restore. If this entry is lost, the leader drops them later."""
+        if self._has_begun:
+            self._replica.write(RestoreDrop(self._id), lambda _result, _error: None)
+
+    async def write(self, command: Command, patience_s: float = STALLED_S) -> Result:
+        """Propose a command that is safe to repeat, for up to ``patience_s`` seconds."""
+        result: Result = await _retried(partial(self._replica.write, command), patience_s)
+        return result
+
+    async def catch_up(self) -> None:
+        """Wait until this node has applied every write that was acknowledged before."""
+        await _retried(partial(self._replica.read, Consistency.CONSISTENT), STALLED_S)
+
+    async def read(self, read: Callable[[View], T]) -> T:
+        """Call ``read`` with a linearizable view, in a thread because the catalog may be large.
+
+        Raises:
+            NotNow: A snapshot from the leader replaced the data during the read.
+        """
+        await self.catch_up()
+        with closing(self._replica.store.view()) as view:
+            try:
+                return await asyncio.to_thread(read, view)
+            except InvariantBroken as error:
+                raise NotNow("the data was replaced while it was being read") from error
+
+
+_SUPERSEDED: Final = "another restore began meanwhile, so this one was abandoned"
+
+
+def _call(request: Callable[[Done[Any]], None]) -> asyncio.Future[Any]:
+    """Start a request to the replica. The future gets its value or its error as a result."""
+    future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+    def done(value: object, error: KvnodeError | None) -> None:
+        if not future.done():
+            future.set_result(value if error is None else error)
+
+    request(done)
+    return future
+
+
+async def _result(request: Callable[[Done[Any]], None]) -> Any:
+    outcome = await _call(request)
+    if isinstance(outcome, KvnodeError):
+        raise outcome
+    return outcome
+
+
+def _is_temporary(error: KvnodeError) -> bool:
+    return isinstance(error, NotNow) and not isinstance(error, DiskNearlyFull)
+
+
+async def _retried(request: Callable[[Done[Any]], None], patience_s: float) -> Any:
+    """Repeat a request after temporary errors. If any attempt has an unknown outcome, so has the error."""
+    time = asyncio.get_running_loop().time
+    deadline = time() + patience_s
+    is_unknown = False
+    while True:
+        try:
+            return await _result(request)
+        except KvnodeError as error:
+            is_unknown |= isinstance(error, NotNow) and error.took_effect == "unknown"
+            if not _is_temporary(error) or time() >= deadline:
+                if is_unknown:
+                    raise Timeout(
+                        f"the outcome is unknown: {error}", took_effect="unknown"
+                    ) from error
+                raise
+        await asyncio.sleep(RETRY_S)
