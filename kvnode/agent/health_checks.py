@@ -17,6 +17,7 @@ from functools import partial
 from math import inf
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
+from weakref import WeakValueDictionary
 
 import aiohttp
 import structlog
@@ -39,7 +40,9 @@ OUTPUT_BYTES_MAX: Final = 4096
 OUTPUT_PAUSE_S: Final = 300.0
 """Minimum time between two writes of a new output with an unchanged status."""
 PROBES_MAX: Final = 64
-"""Concurrent probes; further ones are delayed."""
+"""Concurrent probes; further ones are delayed. Also the most that start in one event-loop iteration."""
+SERVICE_PROBES_MAX: Final = PROBES_MAX // 4
+"""Concurrent probes of one service name, so that its hanging endpoints do not delay other services."""
 LOOK_S: Final = 0.25
 READ_AT_ONCE: Final = 200
 """Checks that are read in one turn of the loop."""
@@ -108,6 +111,9 @@ class CheckRunner:
         """Index of the table of checks when they were read."""
         self._rests_until = -inf
         self._probes: dict[str, asyncio.Task[None]] = {}
+        """By check ID; includes the probes that wait for a slot."""
+        self._slots = asyncio.Semaphore(PROBES_MAX)
+        self._service_slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._task: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
         self._trust: dict[bool, ssl.SSLContext] = {}
@@ -156,6 +162,10 @@ class CheckRunner:
                 break
             last, rest_s = page[-1], rest_s + REST_S
             await asyncio.sleep(0)
+        # The probe of a removed or redefined check may have a long timeout, and must not keep its slot.
+        for check_id, task in self._probes.items():
+            if followed.get(check_id) is not self._followed.get(check_id):
+                task.cancel()
         self._followed, self._seen, self._rests_until = followed, index, now + rest_s
 
     def _follow(self, check: Check, now: float) -> _Followed:
@@ -170,8 +180,9 @@ class CheckRunner:
 
     def _begin_due(self, now: float) -> None:
         due = [known for known in self._followed.values() if known.due <= now]
+        probes_max = len(self._probes) + PROBES_MAX
         for known in sorted(due, key=attrgetter("due")):
-            if len(self._probes) >= PROBES_MAX:
+            if len(self._probes) >= probes_max:
                 return
             check_id, interval_s = known.check.check_id, _interval_s(known.check)
             known.due += interval_s
@@ -189,7 +200,11 @@ class CheckRunner:
             _LOG.error("check_failed", check=check_id, exc_info=task.exception())
 
     async def _look(self, check: Check) -> None:
-        looked = await self.probe(check)
+        own_slots = self._service_slots.setdefault(
+            check.service_name.lower(), asyncio.Semaphore(SERVICE_PROBES_MAX)
+        )
+        async with own_slots, self._slots:
+            looked = await self.probe(check)
         current = self._replica.store.registry().check(self._node, check.check_id)
         if current is None or current.definition != check.definition:
             return
@@ -231,6 +246,7 @@ class CheckRunner:
             # A new connection each time: part of the check is whether the service accepts one.
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(force_close=True, limit=PROBES_MAX, ssl=trust),
+                cookie_jar=aiohttp.DummyCookieJar(),  # the checks of all tenants share this session
                 auto_decompress=False,
                 headers={"User-Agent": f"kvnode/{__version__} health check"},
             )

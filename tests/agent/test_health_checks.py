@@ -15,6 +15,7 @@ from kvnode.agent import health_checks
 from kvnode.agent.health_checks import CheckRunner, Finding, Tally
 from kvnode.store.registry import Deregister, Register, UpdateCheck
 from kvnode.store.registry_records import Check, CheckDefinition
+from kvnode.store.registry_records import Service as ServiceRecord
 from kvnode.tls.authority import make_ca, make_certificate
 from kvnode.tls.rules import trusting_context
 from tests.http.fake_replica import FakeReplica
@@ -87,6 +88,55 @@ async def test_the_status_of_an_answer_decides(
     assert finding.output.startswith(f"HTTP GET {url}: {status} X Output: ")
     assert b"GET /h HTTP/1.1\r\n" in service.asked[0]
     assert b"X-A: 1\r\n" in service.asked[0]
+
+
+async def test_cookies_are_not_passed_to_other_checks(
+    runner: CheckRunner, service: Service
+) -> None:
+    service.answer = b"HTTP/1.1 204 X\r\nSet-Cookie: session=secret; Path=/\r\n\r\n"
+    url = f"http://localhost:{service.port}/"  # aiohttp stores no cookies for IP addresses
+    await runner.probe(check("http", url + "a", header=(("Cookie", ("own=1",)),)))
+    await runner.probe(check("http", url + "b"))
+    assert b"Cookie: own=1\r\n" in service.asked[0]
+    assert b"cookie" not in service.asked[1].lower()
+
+
+async def test_hanging_checks_of_one_service_do_not_starve_others(
+    runner: CheckRunner, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running: list[Check] = []
+    changed = asyncio.Event()
+
+    async def hang(probed: Check) -> None:
+        running.append(probed)
+        changed.set()
+        try:
+            await asyncio.Future()
+        finally:
+            running.remove(probed)
+            changed.set()
+
+    async def expect(names: list[str]) -> None:
+        async with asyncio.timeout(30):
+            while [probed.service_name for probed in running] != names:
+                changed.clear()
+                await changed.wait()
+
+    def register(name: str, count: int) -> None:
+        template = check("tcp", "127.0.0.1:1")._replace(service_id=name, service_name=name)
+        checks = tuple(template._replace(check_id=f"{name}{number}") for number in range(count))
+        record = ServiceRecord("kvnode-0", name, name)
+        replica.write(Register("kvnode-0", service=record, checks=checks), lambda _r, _e: None)
+
+    monkeypatch.setattr(runner, "probe", hang)
+    register("slow", 2 * health_checks.PROBES_MAX)
+    runner.start()
+    slow = ["slow"] * health_checks.SERVICE_PROBES_MAX
+    await expect(slow)
+    register("other", 1)
+    await expect([*slow, "other"])
+    replica.write(Deregister("kvnode-0", service_id="slow"), lambda _r, _e: None)
+    await expect(["other"])
 
 
 async def test_a_body_and_another_method_are_sent(runner: CheckRunner, service: Service) -> None:
