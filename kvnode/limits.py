@@ -171,6 +171,16 @@ RESTORE_INDEX_BUMP: Final = Limit("archives", "the bump-index of a restore", 1 <
 
 # -- Imported files -------------------------------------------------------------------------------
 
+IMPORT_KEY: Final = Limit("files", "the length of an imported key", 64 * KIB, "characters")
+IMPORT_KEYS: Final = Limit("files", "the total length of imported keys", 64 * MIB, "characters")
+YAML_ALIAS_TEXT: Final = Limit("files", "the text that YAML aliases repeat", 64 * MIB, "characters")
+YAML_ALIAS_VALUES: Final = Limit(
+    "files", "the number of values that YAML aliases repeat", 1_000_000
+)
+LINKED_DATA: Final = Limit("files", "the data that links in a folder repeat", 64 * MIB, "bytes")
+TOML_KEY_PARTS: Final = Limit("files", "the number of parts of a dotted TOML key", 128)
+CONFIG_KEY: Final = Limit("files", "the length of a key in a configuration file", KIB, "characters")
+
 # -- The table in the manual ----------------------------------------------------------------------
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import re
-import tomllib
 import unicodedata
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ from kvnode.config.hcl import parse_hcl
 from kvnode.config.notices import Notice
 from kvnode.errors import SettingError
 from kvnode.texts import decode_text
+from kvnode.toml_text import parse_toml
 
 _AT_LINE = re.compile(r"line (\d+)")
 _TYPESET = frozenset({"Zs", "Pi", "Pf", "Cf"})
@@ -114,7 +114,7 @@ def _typeset(text: str, problem: str) -> str:
 
 def _parse(text: str, form: str) -> Any:
     if form == "toml":
-        return tomllib.loads(text)
+        return parse_toml(text)
     if form == "json" or text.lstrip().startswith("{"):  # HCL includes JSON
         return _parse_json(text)
     if form == "hcl":

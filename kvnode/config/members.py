@@ -12,6 +12,7 @@ from kvnode.config.protections import Given, has_requirement, is_loopback, looks
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
+from kvnode.limits import CONFIG_KEY, LimitError
 
 _BY_MEMBER: dict[str, tuple[Setting, int]] = {
     path: (setting, rank)
@@ -124,6 +125,10 @@ def _flattened(document: dict[str, Any], prefix: str, where: str) -> Iterator[tu
         if raw is None:  # as templates write what is not set
             continue
         member = prefix + name.lower()
+        try:
+            CONFIG_KEY.check(len(member))
+        except LimitError as error:
+            raise SettingError(f"{where}: {error}") from None
         inner = member + "."
         several = isinstance(raw, list) and any(isinstance(item, dict) for item in raw)
         if several and any(path == member or path.startswith(inner) for path in _BY_MEMBER):

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.formats.items import Item
+from kvnode.limits import LINKED_DATA
 
 DATA: Final = "..data"
 """Link to the folder that holds the present state, in a ConfigMap's volume and below ``kvnode sync``."""
@@ -25,7 +26,7 @@ def read_folder(folder: Path) -> list[Item]:
     """Return every file below a folder, by its path.
 
     Raises:
-        ValueError: There is something else in it, such as a link that leads out of it.
+        ValueError: An entry is not a file, a link leads out of the folder, or links repeat too much data.
         OSError: It cannot be read.
     """
     root = folder.resolve()
@@ -34,10 +35,15 @@ def read_folder(folder: Path) -> list[Item]:
         if not _is_within(folder, root):
             raise ValueError(f"{root / DATA}: a link out of the folder")
         root = folder
-    return [
-        Item(path.relative_to(folder).as_posix(), path.read_bytes())
-        for path in _files(folder, root)
-    ]
+    items, seen, repeated = [], set(), 0
+    for path in _files(folder, root):
+        status = path.stat()
+        if (status.st_dev, status.st_ino) in seen:
+            repeated += status.st_size
+            LINKED_DATA.check(repeated)
+        seen.add((status.st_dev, status.st_ino))
+        items.append(Item(path.relative_to(folder).as_posix(), path.read_bytes()))
+    return items
 
 
 def _files(folder: Path, root: Path) -> Iterator[Path]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
+
+from kvnode.limits import IMPORT_KEYS
 
 
 class Item(NamedTuple):
@@ -12,6 +15,18 @@ class Item(NamedTuple):
     value: bytes
     flags: int = 0
     """Only Consul's JSON has them."""
+
+
+def within_limit(items: Iterable[Item]) -> Iterator[Item]:
+    """Yield items until their keys exceed the limit, and then raise ``LimitError``.
+
+    Every key repeats the names of its sections, so the keys can be far longer than the file.
+    """
+    total = 0
+    for item in items:
+        total += len(item.key)
+        IMPORT_KEYS.check(total)
+        yield item
 
 
 def text_item(key: str, text: str) -> Item:

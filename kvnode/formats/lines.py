@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvnode.formats.items import Item, text_item
+from kvnode.formats.items import Item, text_item, within_limit
 
 # -- variables ----------------------------------------------------------------------------------------
 
@@ -176,30 +176,62 @@ def unquoted(value: str) -> str:
     return quoted["inner"] if quoted else re.sub(r"(^|(?<![ \t])[ \t]+)[;#].*", "", value)
 
 
+_OPTION: Final = re.compile(r"(?P<option>[^=:]+)(?P<vi>[=:])\s*(?P<value>.*)")
+
+
+class _Lines:
+    """Feeds lines to configparser, and replaces its pattern for ``name = value``.
+
+    Its own pattern takes quadratic time on a run of spaces, and so does its list of invalid lines. This one
+    is linear and stops at the first invalid line.
+    """
+
+    def __init__(self, text: str) -> None:
+        self._lines = [f"[{_TOP}]", *text.split("\n")]
+        self.number = 0
+        """The line of the file that is being parsed."""
+
+    def __iter__(self) -> Iterator[str]:
+        for self.number, line in enumerate(self._lines):  # noqa: B020
+            yield line
+
+    def match(self, line: str) -> re.Match[str]:
+        """Split a line as ``RawConfigParser.OPTCRE`` does, or raise ``ValueError`` without quoting it."""
+        match = _OPTION.fullmatch(line)
+        if match is None:
+            raise ValueError(f"line {self.number} is no name = value")
+        return match
+
+
 def load_ini(text: str) -> list[Item]:
-    """Read an ``.ini`` file; quotes around a value and comments behind it are no part of it.
+    """Read an ``.ini`` file. Quotes around a value and comments after it are not part of the value.
 
     Raises:
-        ValueError: A line is something else, or is there twice.
+        ValueError: A line is invalid, a name is repeated, or the keys are too long.
     """
-    parser = configparser.RawConfigParser(default_section="\0\0")
-    parser.optionxform = str  # type: ignore[assignment,method-assign]  # keeps capital letters
+    lines = _Lines(text)
+
+    class Parser(configparser.RawConfigParser):
+        OPTCRE = lines  # type: ignore[assignment]  # only its method ``match`` is used
+
+        def optionxform(self, optionstr: str) -> str:
+            return optionstr  # preserves upper case
+
+    parser = Parser(default_section="\0\0")
     try:
-        parser.read_string(f"[{_TOP}]\n{text}")
+        parser.read_file(lines)
     except configparser.DuplicateSectionError as error:
-        twice, line = f"[{error.section}]", error.lineno
+        twice = f"[{error.section}]"
     except configparser.DuplicateOptionError as error:
-        twice, line = error.option, error.lineno
-    except configparser.ParsingError as error:
-        # Not chained: the error quotes the line.
-        raise ValueError(f"line {error.errors[0][0] - 1} is no name = value") from None
+        twice = error.option
     else:
-        return [
+        items = (
             text_item(name if section == _TOP else f"{section}/{name}", unquoted(value))
             for section in parser.sections()
             for name, value in parser.items(section)
-        ]
-    raise ValueError(f"line {(line or 1) - 1}: {twice} is in it twice")
+        )
+        return list(within_limit(items))
+    raise ValueError(f"line {lines.number}: {twice} is in it twice")
 
 
 def dump_ini(items: Sequence[Item]) -> str:

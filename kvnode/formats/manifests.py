@@ -8,7 +8,7 @@ from binascii import Error as Base64Error
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from kvnode.formats.items import Item, text_item
+from kvnode.formats.items import Item, text_item, within_limit
 
 KINDS: Final = ("ConfigMap", "Secret")
 _NAME: Final = re.compile(r"(?!\.\.)(?!\.$)[-._a-zA-Z0-9]{1,253}")
@@ -31,16 +31,19 @@ def parse(documents: Sequence[Any]) -> list[Item]:
     if not objects:
         raise ValueError("there is no ConfigMap and no Secret in it")
     found: dict[str, Item] = {}
+    for item in within_limit(_all_entries(objects)):
+        if item.key in found:
+            raise ValueError(f"{item.key} is in it twice")
+        found[item.key] = item
+    return list(found.values())
+
+
+def _all_entries(objects: Sequence[Mapping[str, Any]]) -> Iterator[Item]:
     for each in objects:
         name = _name(each)
         if len(objects) > 1 and not name:
             raise ValueError("one of several objects has no metadata.name")
-        prefix = f"{name}/" if len(objects) > 1 else ""
-        for item in _entries(each, prefix):
-            if item.key in found:
-                raise ValueError(f"{item.key} is in it twice")
-            found[item.key] = item
-    return list(found.values())
+        yield from _entries(each, f"{name}/" if len(objects) > 1 else "")
 
 
 def _objects(document: Any) -> Iterator[Mapping[str, Any]]:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import json
 import re
-import tomllib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import date, time
 from typing import Any, Final
 
-from kvnode.formats.items import Item, text_item
+from kvnode.formats.items import Item, text_item, within_limit
 from kvnode.go_json import load_file
+from kvnode.limits import IMPORT_KEY, YAML_ALIAS_TEXT, YAML_ALIAS_VALUES
+from kvnode.toml_text import parse_toml
 
 KEYS_MAX: Final = 100_000
 """References within YAML can make a short file an endless one."""
@@ -33,7 +34,7 @@ def flatten(tree: Any) -> list[Item]:
         raise ValueError("there are no names in it")  # noqa: TRY004  # what is wrong is the document
     found: dict[str, Item] = {}
     try:
-        for item in _leaves("", tree):
+        for item in within_limit(_leaves("", tree)):
             if item.key in found:
                 raise ValueError(f"{item.key} is in it twice")
             found[item.key] = item
@@ -45,6 +46,7 @@ def flatten(tree: Any) -> list[Item]:
 
 
 def _leaves(key: str, value: Any) -> Iterator[Item]:
+    IMPORT_KEY.check(len(key))
     match value:
         case dict() | list() if value:
             pairs = value.items() if isinstance(value, dict) else enumerate(value)
@@ -123,7 +125,7 @@ def load_yaml(text: str) -> list[Any]:
     """Read the documents of a YAML file; numbers, dates and truth values stay the texts that they are.
 
     Raises:
-        ValueError: It is not YAML, or has a name twice.
+        ValueError: It is not YAML, repeats a key, or its aliases expand beyond the limits.
     """
     import yaml
 
@@ -133,11 +135,13 @@ def load_yaml(text: str) -> list[Any]:
     for kind in ("int", "float", "bool", "timestamp", "value"):
         Loader.add_constructor(f"tag:yaml.org,2002:{kind}", Loader.construct_scalar)
     documents = []
+    aliases = _AliasMeter()
     try:
         loader = Loader(text)
         while loader.check_node():
             node = loader.get_node()
             _check_names(node, set())
+            aliases.measure(node)
             documents.append(loader.construct_document(node))
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
@@ -149,6 +153,43 @@ def load_yaml(text: str) -> list[Any]:
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
     return [document for document in documents if document is not None]
+
+
+class _AliasMeter:
+    """Limits what aliases expand to, without expanding them: the parser gives an alias its anchor's node."""
+
+    def __init__(self) -> None:
+        self._sizes: dict[Any, tuple[int, int] | None] = {}
+        """The expanded size of each visited node; None while its children are measured."""
+        self._repeated_values = 0
+        self._repeated_text = 0
+
+    def measure(self, node: Any) -> tuple[int, int]:
+        """Return the number of values and of characters that a node expands to.
+
+        Raises:
+            ValueError: The node contains itself, or the aliases seen so far exceed a limit.
+        """
+        if node in self._sizes:
+            size = self._sizes[node]
+            if size is None:
+                raise ValueError(f"line {node.start_mark.line + 1}: this value contains itself")
+            self._repeated_values += size[0]
+            self._repeated_text += size[1]
+            YAML_ALIAS_VALUES.check(self._repeated_values)
+            YAML_ALIAS_TEXT.check(self._repeated_text)
+            return size
+        self._sizes[node] = None
+        values, characters = 1, 0
+        if isinstance(node.value, str):
+            characters = len(node.value)
+        else:
+            for part in node.value:
+                for child in part if isinstance(part, tuple) else (part,):
+                    more_values, more_characters = self.measure(child)
+                    values, characters = values + more_values, characters + more_characters
+        self._sizes[node] = values, characters
+        return values, characters
 
 
 def _check_names(node: Any, seen: set[int]) -> None:
@@ -195,7 +236,7 @@ def load_toml(text: str) -> Tree:
         ValueError: It is not TOML.
     """
     try:
-        return tomllib.loads(text, parse_float=str)
+        return parse_toml(text, parse_float=str)
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
 

@@ -163,11 +163,10 @@ def test_what_is_ambiguous_or_broken_is_named_and_not_shown(name: str, text: str
     assert "secret" not in str(raised.value)
 
 
-@pytest.mark.slow
 def test_references_within_yaml_have_an_end() -> None:
     lines = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 9)]
-    with pytest.raises(ValueError, match="more than"):
+    with pytest.raises(ValueError, match="YAML aliases repeat"):
         read("\n".join(lines).encode(), "a.yaml")
 
 
