@@ -11,7 +11,7 @@ from kvnode.http.golang import parse_query
 from kvnode.http.messages import Refusal
 from kvnode.replica.facade import Consistency
 
-NAMESPACE_HEADER = "X-Consul-Namespace"
+_ENTERPRISE_HEADERS = (("X-Consul-Namespace", "Namespaces"), ("X-Consul-Partition", "Partitions"))
 WAIT_DEFAULT_S = 300.0
 WAIT_MAX_S = 600.0
 _CACHED_QUERY_BYTES_MAX = 128
@@ -87,7 +87,7 @@ def parse_options(raw: bytes) -> Options:
 
 
 def _failed(values: dict[str, list[str]], message: str) -> Options:
-    return NO_OPTIONS._replace(values=values, error=message)
+    return NO_OPTIONS._replace(values=values, error=message, enterprise=_enterprise(values))
 
 
 def _parse(raw: bytes) -> Options:
@@ -145,17 +145,15 @@ def _enterprise(values: dict[str, list[str]]) -> str:
 
 
 def refuse_namespace(headers: Mapping[str, str]) -> None:
-    """Judge which namespace a header means; a query is judged by ``Options.enterprise``.
+    """Reject a header that selects a namespace or a partition. ``Options.enterprise`` covers the query.
 
     Raises:
-        Refusal: Another one than the default.
+        Refusal: One of the two headers has a value.
     """
-    if headers.get(NAMESPACE_HEADER):
-        raise Refusal(
-            400,
-            f'Bad request: Invalid header: "{NAMESPACE_HEADER}" - '
-            "Namespaces are a Consul Enterprise feature",
-        )
+    for header, feature in _ENTERPRISE_HEADERS:
+        if headers.get(header):
+            reason = f"{feature} are a Consul Enterprise feature"
+            raise Refusal(400, f'Bad request: Invalid header: "{header}" - {reason}')
 
 
 def _wait_s(raw: str) -> float:

@@ -1,7 +1,8 @@
 """Which handler answers which path, and what every route answers alike.
 
 A table and one look-up: exact paths first, then prefixes that end with a slash, the longest first, as
-Go's ``ServeMux`` does. OPTIONS, 405 and 404 are decided here, before a body is read.
+Go's ``ServeMux`` does. OPTIONS, 405, 404 and unsupported conditions (``conditions``) are decided here, before
+a body is read.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ from typing import Any, NamedTuple
 
 from kvnode.acl.commands import Need
 from kvnode.http.bodies import Stream
-from kvnode.http.messages import VARY, Response, text
+from kvnode.http.conditions import ineffective_condition
+from kvnode.http.messages import VARY, Response, own_text, text
 from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve
@@ -32,6 +34,7 @@ class Route(NamedTuple):
     """Exact, or a prefix when it ends with a slash; also the route's label in the metrics."""
     handler: Handler
     parameters: tuple[Parameter, ...] = ()
+    """A parameter that ``conditions`` lists is rejected unless it is declared here."""
     namespaced: bool = False
     """In Consul Enterprise, what it reads or writes lies in a namespace: another than the default one is
     refused."""
@@ -78,6 +81,10 @@ class Router:
             methods = self._paths.setdefault(route.path.encode(), {})
             assert route.method not in methods, "two routes with one path and method"
             methods[route.method] = route
+        self._declared = {
+            (route.method, route.path): frozenset([one.name for one in route.parameters])
+            for route in self.routes
+        }
         prefixes = [path for path in self._paths if path.endswith(b"/") and path != b"/"]
         self._prefixes = sorted(prefixes, key=len, reverse=True)
 
@@ -95,11 +102,21 @@ class Router:
         label, v1 = any_route.path, any_route.v1
         route = methods.get("GET" if method == "HEAD" and not v1 else method)
         if route is not None:
+            if raw_query and (error := self.query_error(route.method, route.path, raw_query)):
+                return label, (text if v1 else own_text)(400, error)
             return Match(route, path, raw_query)
         allow = b"Allow: %b\r\n" % _allow(methods, v1=v1).encode()
         if method == "OPTIONS":
             return label, Response(200, (VARY if v1 else b"") + allow)
         return label, text(405, f"method {method} not allowed", head=allow, v1=v1)
+
+    def query_error(self, method: str, path: str, raw_query: bytes) -> str:
+        """Return why the route with this method and path rejects a query string, or an empty string."""
+        if not path.startswith(
+            ("/v1/", "/kv/")
+        ):  # pages and probes get the parameters of other systems
+            return ""
+        return ineffective_condition(method, raw_query, self._declared[method, path])
 
     def _look_up(self, path: bytes) -> dict[str, Route] | None:
         found = self._paths.get(path)

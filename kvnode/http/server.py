@@ -96,7 +96,9 @@ class HttpServer:
         )
         self._app = App(settings, self.router, runner, self.recorder, self.gate, self.clients)
         self._web_server = self._app.build_server()
-        self._hub = Hub(settings, runner, self.recorder, self.gate, self.clients, self._web_server)
+        self._hub = Hub(
+            settings, self.router, runner, self.recorder, self.gate, self.clients, self._web_server
+        )
         self._server: PlainListener | TlsListener | None = None
         self._tls, self._tls_refused = context.tls, context.tls_refused
 

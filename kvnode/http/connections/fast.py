@@ -42,6 +42,7 @@ from kvnode.http.paths import resolve
 from kvnode.http.perimeter import Perimeter
 from kvnode.http.query import parse_options
 from kvnode.http.recorder import Recorder
+from kvnode.http.router import Router
 from kvnode.http.routes import health, kv
 from kvnode.http.runner import Runner
 
@@ -76,6 +77,7 @@ class Hub:
     def __init__(
         self,
         settings: HttpSettings,
+        router: Router,
         runner: Runner,
         recorder: Recorder,
         gate: Gate,
@@ -86,6 +88,7 @@ class Hub:
         counts the connection as its own.
         """
         self.settings = settings
+        self.router = router
         self.runner = runner
         self.recorder = recorder
         self.gate = gate
@@ -476,6 +479,11 @@ class Connection(asyncio.Protocol):
             or length > settings.value_bytes_max  # refusing it takes reading on for a while
         ):
             return self._leave_to_full_shell()
+        query = target.partition(b"?")[2]
+        if query and query != b"stale" and query != b"consistent":
+            route = "/v1/kv/" if target.startswith(kv.V1_PREFIX) else "/kv/"
+            if self.hub.router.query_error(method, route, query):
+                return self._leave_to_full_shell()
         if pending and (method != "GET" or self._write_in_progress):
             self._blocked = True
             return 0

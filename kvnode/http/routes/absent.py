@@ -11,6 +11,7 @@ from typing import Final
 from kvnode.http.messages import VARY, Refusal, Response, json_answer
 from kvnode.http.needs import anybody
 from kvnode.http.operations import Request
+from kvnode.http.parameters import DC, Parameter
 from kvnode.http.router import Route
 
 _ACL_PARTS: Final = frozenset(
@@ -18,6 +19,7 @@ _ACL_PARTS: Final = frozenset(
     b"list login logout policies policy replication role roles rules templated-policies templated-policy "
     b"token tokens update".split()
 )
+_COORDINATES: Final = (Parameter("segment", "Only coordinates in this network segment."), DC)
 _NO_COORDINATES: Final = json_answer(
     [], head=b"X-Consul-Index: 1\r\nX-Consul-KnownLeader: true\r\nX-Consul-LastContact: 0\r\n"
 )
@@ -30,8 +32,8 @@ def routes() -> tuple[Route, ...]:
         Route("PUT", "/v1/agent/token/", disabled, needs=anybody),
         *(Route(method, "/v1/acl/", _acl, needs=anybody) for method in acl),
         Route("GET", coordinate + "datacenters", _no_datacenters, needs=anybody),
-        Route("GET", coordinate + "nodes", _no_nodes, needs=anybody),
-        Route("GET", coordinate + "node/", _no_node, needs=anybody),
+        Route("GET", coordinate + "nodes", _no_nodes, _COORDINATES, needs=anybody),
+        Route("GET", coordinate + "node/", _no_node, _COORDINATES, needs=anybody),
     )
 
 

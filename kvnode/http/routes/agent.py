@@ -63,7 +63,12 @@ _LOG_LEVELS: Final = {
     "err": "error",
     "error": "error",
 }
-_MEMBERS: Final = (Parameter("wan", "Names with the datacenter.", FLAG), FILTER)
+_MEMBERS: Final = (
+    Parameter("wan", "Names with the datacenter.", FLAG),
+    Parameter("segment", "Only `_all` is accepted, because there are no network segments."),
+    FILTER,
+)
+_JOIN: Final = (Parameter("wan", "Rejected, because there is no WAN federation."),)
 _METRICS: Final = (Parameter("format", "prometheus: the text format."),)
 _FORCE: Final = (Parameter("prune", "Accepted; a member is always removed for good.", FLAG),)
 
@@ -92,16 +97,28 @@ class AgentRoutes:
             Route("GET", "/v1/status/leader", self.leader, (DC,), needs=needs.anybody),
             Route("GET", "/v1/status/peers", self.peers, (DC,), needs=needs.anybody),
             Route("GET", agent + "self", self.own, needs=reads),
-            Route("GET", agent + "members", self.members, _MEMBERS, needs=needs.by_data),
+            Route(
+                "GET",
+                agent + "members",
+                self.members,
+                _MEMBERS,
+                namespaced=True,
+                needs=needs.by_data,
+            ),
             Route("GET", agent + "metrics", self.metrics, _METRICS, needs=reads),
             Route("GET", agent + "host", self.host, needs=needs.OPERATOR_READ),
             Route("GET", agent + "version", self.version, needs=reads),
             Route("GET", agent + "monitor", self.monitor, _MONITOR, needs=needs.OPERATOR_READ),
             Route("PUT", agent + "reload", self.reload, needs=writes),
             Route("PUT", agent + "leave", self.leave, needs=writes),
-            Route("PUT", agent + "join/", self.join, needs=writes),
+            Route("PUT", agent + "join/", self.join, _JOIN, namespaced=True, needs=writes),
             Route(
-                "PUT", agent + "force-leave/", self.force_leave, _FORCE, needs=needs.OPERATOR_WRITE
+                "PUT",
+                agent + "force-leave/",
+                self.force_leave,
+                _FORCE,
+                namespaced=True,
+                needs=needs.OPERATOR_WRITE,
             ),
             Route("GET", "/metrics", self.prometheus, needs=reads),
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -58,6 +59,8 @@ class Asked(NamedTuple):
     """Folded; a service must have all of them."""
     node_meta: tuple[tuple[str, str], ...]
     """A node must have all of these."""
+    near: bytes
+    """The folded name of the node whose items are listed first; empty for the usual order."""
     wanted: Filter | None
     """Applied to each item of the answer."""
 
@@ -268,8 +271,12 @@ _CACHED: Final = Parameter(
 _PASSING: Final = Parameter("passing", "Only instances all of whose checks are passing.", FLAG)
 _TAG: Final = Parameter("tag", "Only instances with this tag, in any case; may be repeated.")
 _META: Final = Parameter("node-meta", "Only nodes with this metadata, key:value; may be repeated.")
-_NEAR: Final = Parameter("near", "Accepted and ignored: there are no coordinates.")
-_ANY: Final = (FILTER, *BLOCKING)
+_NEAR: Final = Parameter(
+    "near",
+    "List this node first; `_agent` is the node that responds. The others are not sorted by distance.",
+)
+_PEER: Final = Parameter("peer", "Only entries imported from this cluster peer. There are none.")
+_ANY: Final = (FILTER, _PEER, *BLOCKING)
 _NODES: Final = (_META, _NEAR, *_ANY)
 _INSTANCES: Final = (_TAG, *_NODES)
 
@@ -309,6 +316,7 @@ class CatalogRoutes:
 
     def __init__(self, settings: HttpSettings, shared: Shared) -> None:
         self._datacenter = settings.datacenter
+        self._node_name = settings.node_name
         self._shared = shared
 
     def routes(self) -> tuple[Route, ...]:
@@ -355,6 +363,7 @@ class CatalogRoutes:
         passing = options.first("passing") if kind.answer is _health_service else None
         if passing and passing not in TRUE | FALSE:
             raise Refusal(400, "Invalid value for ?passing")
+        near = (options.first("near") or "") if _NEAR in kind.parameters else ""
         asked = Asked(
             kind,
             name.decode("utf-8", "surrogateescape"),
@@ -362,6 +371,7 @@ class CatalogRoutes:
             passing is not None and passing not in FALSE,
             tuple([tag.lower() for tag in options.values.get("tag", ()) if tag]),
             tuple([_meta_pair(item) for item in options.values.get("node-meta", ()) if item]),
+            fold(self._node_name if near == "_agent" else near),
             wanted,
         )
         watch = None
@@ -398,9 +408,19 @@ class CatalogRoutes:
 def _read(asked: Asked, view: View) -> tuple[int, Items]:
     registry = view.registry()
     items = asked.kind.answer(registry, asked)
+    if asked.near:  # two passes, so that a long list is still built in small steps
+        first = items.kept(lambda item: _node_of(item) == asked.near)
+        others = asked.kind.answer(registry, asked).kept(lambda item: _node_of(item) != asked.near)
+        items = items._replace(each=chain(first.each, others.each))
     if asked.wanted is not None and asked.kind.answer is not _services:
         items = items.kept(asked.wanted)
     return asked.kind.index_of(registry, asked), items
+
+
+def _node_of(item: dict[str, Any]) -> bytes:
+    """Return the folded node name of a node, an instance or a check in its JSON form."""
+    node = item["Node"]
+    return fold(node if isinstance(node, str) else node["Node"])
 
 
 _moment: Final = attrgetter("registry_moment")

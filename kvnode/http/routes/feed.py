@@ -139,13 +139,13 @@ class Feeds:
 
     def routes(self) -> tuple[Route, ...]:
         """Declare it."""
-        return (Route("GET", "/v1/watch/", self.handle, _PARAMETERS, needs=by_data),)
+        return (
+            Route("GET", "/v1/watch/", self.handle, _PARAMETERS, namespaced=True, needs=by_data),
+        )
 
     async def handle(self, request: Request) -> Stream:
         """Follow every change under a prefix, in order, as server-sent events."""
         prefix, options = request.rest, request.options.judged()
-        if options.enterprise:
-            raise Refusal(400, options.enterprise)
         if len(prefix) > self.settings.key_bytes_max:
             raise Refusal(400, errors.key_too_long(len(prefix), self.settings))
         store = partial(_authorized_store, request.store, prefix)
