@@ -15,8 +15,8 @@ from structlog.testing import capture_logs
 
 from kvnode.acl.directory import find_all
 from kvnode.acl.documents import Token, hashed, token_rows
+from kvnode.auth.key_sets import KeySets, Source
 from kvnode.http.acl.identities import fetch_keys
-from kvnode.http.acl.key_sets import KeySets, Source
 from kvnode.store.acl import AclWrite
 from kvnode.tls.authority import make_ca
 
@@ -138,7 +138,7 @@ WITHOUT_KEYS = {name: value for name, value in CONFIG.items() if name != "JWTVal
 
 async def test_keys_may_come_from_a_url(ruled, serve, monkeypatch):
     """However many there are; and they are not asked for again by each who tries."""
-    monkeypatch.setattr("kvnode.http.acl.key_sets._PAUSE_S", 300.0)
+    monkeypatch.setattr("kvnode.auth.key_sets._PAUSE_S", 300.0)
     others = [JWK | {"kid": f"other-{number}"} for number in range(2000)]
     url, asked = await serve({"/keys": {"keys": [*others, JWK]}})
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
@@ -155,7 +155,7 @@ async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
     assert "no known key" in (await login(ruled, signed())).text
     answers["/keys"] = {"keys": []}
-    monkeypatch.setattr("kvnode.http.acl.key_sets._PAUSE_S", 0.0)
+    monkeypatch.setattr("kvnode.auth.key_sets._PAUSE_S", 0.0)
     for _ in range(2):
         assert "answers no keys" in (await login(ruled, signed())).text
     answers["/keys"] = {"keys": [JWK]}

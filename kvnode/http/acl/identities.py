@@ -19,9 +19,9 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 
 from kvnode.acl.documents import AuthMethod
+from kvnode.auth.key_sets import KeySet, KeySets, Source
 from kvnode.errors import PermissionDenied
 from kvnode.go_text import parse_duration_ns, quote
-from kvnode.http.acl.key_sets import KeySet, KeySets, Source
 from kvnode.http.messages import Refusal
 from kvnode.http.registry.filter_fields import TEXT, TEXTS, Field, an_object, map_of
 from kvnode.tls.rules import trusting_context

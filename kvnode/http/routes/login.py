@@ -24,6 +24,7 @@ from kvnode.acl.documents import (
     Token,
     token_rows,
 )
+from kvnode.auth.key_sets import KeySets
 from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.go_text import INT64_MAX, parse_duration_ns, quote
 from kvnode.http.access import AccessControl
@@ -36,7 +37,6 @@ from kvnode.http.acl.identities import (
     selectable,
     variables_of,
 )
-from kvnode.http.acl.key_sets import KeySets
 from kvnode.http.acl.rows import (
     AclRows,
     Change,
