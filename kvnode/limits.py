@@ -158,6 +158,25 @@ HIDDEN_RANGES: Final = Limit(
     "the number of key ranges hidden from the get-tree operations of a writing transaction",
     4096,
 )
+POLICY_RULES: Final = Limit("ACLs", "the rule text of a policy", 512 * KIB, "bytes")
+TOKEN_RULES: Final = Limit("ACLs", "the size of a token's policies and roles", MIB, "bytes")
+ACL_DESCRIPTION: Final = Limit("ACLs", "a description or display name", 16 * KIB, "bytes")
+ACL_LINKS: Final = Limit("ACLs", "the number of links or identities of one kind", 1024)
+ACL_NAME: Final = Limit("ACLs", "the name of an identity or datacenter", 256, "bytes")
+ACL_DATACENTERS: Final = Limit("ACLs", "the number of datacenters in a list", 256)
+IDENTITY_DATACENTERS: Final = Limit("ACLs", "the number of datacenters in all identities", 4096)
+BINDING_RULES: Final = Limit("logins", "the number of binding rules of an auth method", 1024)
+BIND_NAME: Final = Limit("logins", "a bind name or bind variable", KIB, "bytes")
+SELECTOR: Final = Limit("logins", "the selector of a binding rule", 4 * KIB, "bytes")
+AUTH_CONFIG_ITEMS: Final = Limit("logins", "the number of claim mappings or audiences", 256)
+AUTH_CONFIG_STRING: Final = Limit("logins", "a string in an auth method", 16 * KIB, "bytes")
+AUTH_CONFIG_CA: Final = Limit("logins", "the CA bundle of an auth method", 256 * KIB, "bytes")
+JWT_KEYS: Final = Limit("logins", "the number of keys to try on one JWT", 64)
+JWKS_KEYS: Final = Limit("logins", "the number of keys in a JWKS", 4096)
+PROVIDER_RESPONSE: Final = Limit("logins", "the response of an identity provider", MIB, "bytes")
+LOGIN_BODY: Final = Limit("logins", "the body of a login or bootstrap request", 128 * KIB, "bytes")
+BEARER_TOKEN: Final = Limit("logins", "the bearer token of a login", 64 * KIB, "bytes")
+LOGIN_META: Final = Limit("logins", "the Meta of a login, as JSON", 8 * KIB, "bytes")
 
 # -- Snapshot archives ----------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ import json
 import re
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from threading import Lock
 from typing import Final, TypeVar
 
@@ -25,7 +26,7 @@ from kvnode.acl.rules import INTENTION, NAMED, WHOLE, Access, ParsedRules, Rule,
 from kvnode.acl.templates import rules_for
 from kvnode.errors import PermissionDenied
 from kvnode.go_text import quote
-from kvnode.store.acl import read_acl_row, read_acl_rows
+from kvnode.store.acl import AclRow, read_acl_row, read_acl_rows
 from kvnode.store.engine import Source
 
 D = TypeVar("D", Token, Policy, Role, AuthMethod, BindingRule)
@@ -51,6 +52,7 @@ _FIND: Final = (
     Rule("service", "", True, Access.READ),
 )
 """What identities may do: find all services."""
+_NAME: Final = re.compile(rb'"name":("(?:[^"\\]|\\.)*")')
 _PLAIN_SECRET: Final = re.compile(rb'"secret":"(\w+)"')
 
 
@@ -176,6 +178,40 @@ def find_named(source: Source, kind: type[N], name: str) -> N | None:
         if mark in row.document and (found := from_row(kind, row)).name == name:
             return found
     return None
+
+
+class NameIndex:
+    """Resolves many names of policies or roles with at most one scan. It is valid until a row changes."""
+
+    def __init__(self, source: Source, kind: type[Policy | Role]) -> None:
+        self._source = source
+        self._kind = kind
+
+    def find(self, name: str) -> str:
+        """Return the ID for a name, or "" if there is none."""
+        return self._ids.get(name, "")
+
+    def find_any_case(self, name: str) -> str:
+        """Like ``find``, but ignore case. Of several matches, the name in lower case is preferred."""
+        return self.find(name.lower()) or self._folded_ids.get(name.lower(), "")
+
+    @cached_property
+    def _ids(self) -> dict[str, str]:
+        ids = {MANAGEMENT.name: MANAGEMENT_ID} if self._kind is Policy else {}
+        for row in read_acl_rows(self._source, KINDS[self._kind]):
+            if match := _NAME.search(row.document):  # avoids decoding the rules
+                ids.setdefault(json.loads(match[1]), row.row_id)
+        return ids
+
+    @cached_property
+    def _folded_ids(self) -> dict[str, str]:
+        return {name.lower(): row_id for name, row_id in self._ids.items()}
+
+
+def binding_rule_rows(source: Source, method: str) -> list[AclRow]:
+    """Return the rows of an auth method's binding rules, without decoding any rule."""
+    mark = b'"method":' + json.dumps(method).encode()
+    return [row for row in read_acl_rows(source, KINDS[BindingRule]) if mark in row.document]
 
 
 def find_by_secret(source: Source, secret: str) -> Token | None:

@@ -95,11 +95,16 @@ class AuthMethod(NamedTuple):
     token_ttl_ns: int = 0
     """How long its tokens live; 0: until they log out."""
     locality: str = ""
-    """Kept, and without effect: there is one datacenter."""
+    """``global`` makes ``Local`` false in its tokens. There is one datacenter, so nothing else changes."""
     config: str = "{}"
     """JSON, as it came."""
     create_index: int = 0
     modify_index: int = 0
+    display_name: str = ""
+
+
+TEMPLATED: Final = "templated-policy"
+BIND_TYPES: Final = ("service", "role", "node", "policy", TEMPLATED)
 
 
 class BindingRule(NamedTuple):
@@ -108,7 +113,7 @@ class BindingRule(NamedTuple):
     row_id: str
     method: str
     bind_type: str
-    """``role``, ``service``, ``node`` or ``templated-policy``."""
+    """One of ``BIND_TYPES``."""
     bind_name: str
     """With ``${…}`` for what is known of who logs in."""
     selector: str = ""

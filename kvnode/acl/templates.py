@@ -6,11 +6,14 @@ nothing here that it could protect.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from kvnode import limits
 from kvnode.acl.rules import Rule, parse_rules
+from kvnode.go_text import quote
 
 NAME: Final = "{{.Name}}"
 """Stands for the name, as in Consul's templates."""
@@ -71,6 +74,30 @@ TEMPLATES: Final = {
         _rules("agent_prefix * read", "node_prefix * read", "service_prefix * write"),
     ),
 }
+
+
+ALLOWED_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
+_IDENTITY_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
+
+
+def is_identity_name(name: str) -> bool:
+    """Whether a name is valid for a service identity, a node identity or a template variable."""
+    return len(name) <= limits.ACL_NAME.maximum and _IDENTITY_NAME.fullmatch(name) is not None
+
+
+def template_variable(template: str, name: str) -> str:
+    """Return the variable to store with a template, which is empty if the template has none.
+
+    Raises:
+        ValueError: The template does not exist, or the name is not valid for it.
+    """
+    found = TEMPLATES.get(template)
+    if found is None:
+        raise ValueError(f"no such ACL templated policy with Name {quote(template[:256])}")
+    if found.is_named and not is_identity_name(name):
+        problem = f"the variable Name is missing or invalid. {ALLOWED_CHARACTERS}"
+        raise ValueError(f"validation error for templated policy {quote(template)}: {problem}")
+    return name if found.is_named else ""
 
 
 def rules_for(template: str, name: str) -> Iterator[Rule]:

@@ -1,73 +1,153 @@
-"""The public keys of issuers, remembered for some minutes.
+"""Fetches and caches the signing keys of JWT issuers (JWKS, RFC 7517).
 
-Anybody may try to log in, with any text as a token. So that nobody can make this node ask an issuer as often
-as they like, there is one question to each at a time, and a pause before the next one.
+Anyone may attempt a login, so a login must not be able to trigger unlimited requests to an issuer, or to
+evict its keys. There is one request per issuer at a time, a pause follows it, and a failed request leaves
+the cached keys in place.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-_KEPT_S: Final = 300.0
-"""So an issuer's key is good for so long after it was withdrawn."""
-_PAUSE_S: Final = 5.0
-"""Between two questions, when no known key fits, or when the last one failed."""
+from kvnode import limits
+from kvnode.auth.fetch import FetchError, fetch_json, scheme_of
+
+FRESH_S: Final = 300.0
+"""Keys are fetched again at this age, so a withdrawn key stays valid for up to this long."""
+STALE_S: Final = 3600.0
+"""While the issuer cannot be reached, its keys are used up to this age."""
+PAUSE_S: Final = 5.0
+"""From the end of one request to the start of the next."""
 _SOURCES_MAX: Final = 100
-"""So many are remembered."""
+_PUBLIC_PARAMETERS: Final = ("kty", "kid", "alg", "crv", "x", "y", "n", "e")
+"""Private and symmetric key material in a JWK is never loaded."""
 
 
 class Source(NamedTuple):
-    """Where an issuer's keys are found."""
+    """The location of an issuer's keys."""
 
     url: str
-    authority: str | None
-    """The CA that vouches for it, as PEM; None: one that the system trusts."""
+    ca_pem: str
+    """Empty: trust the system's CAs."""
     is_issuer: bool
-    """It is the issuer's own URL, and a document below it says where the keys are."""
+    """True if ``url`` is the issuer itself, whose OIDC discovery document names the JWKS URL."""
 
 
 class KeySet(NamedTuple):
-    """What was found there."""
+    """The public keys of an issuer."""
 
     keys: tuple[tuple[str | None, Any], ...]
-    """Each with its id, if it has one."""
+    """Each key with its ``kid``, if it has one."""
     issuer: str | None = None
-    """The only one whose tokens count; None: nothing was said of it."""
+    """The ``iss`` that tokens must have, according to the discovery document."""
+
+
+async def fetch_keys(source: Source) -> KeySet:
+    """Download an issuer's keys.
+
+    Raises:
+        FetchError: A request failed, or a response is malformed.
+    """
+    url, issuer = await _discover(source) if source.is_issuer else (source.url, None)
+    entries = (await fetch_json(url, source.ca_pem)).get("keys")
+    if not isinstance(entries, list):
+        raise FetchError("the response is not a JWKS")
+    try:
+        limits.JWKS_KEYS.check(len(entries))
+    except limits.LimitError as error:
+        raise FetchError(str(error)) from error
+    return KeySet(await asyncio.to_thread(_signing_keys, entries), issuer)
+
+
+async def _discover(source: Source) -> tuple[str, str]:
+    """Return the JWKS URL and the issuer name from the OIDC discovery document."""
+    location = f"{source.url.rstrip('/')}/.well-known/openid-configuration"
+    document = await fetch_json(location, source.ca_pem)
+    url, issuer = document.get("jwks_uri"), document.get("issuer")
+    if not (isinstance(url, str) and isinstance(issuer, str) and issuer):
+        raise FetchError("the discovery document lacks jwks_uri or issuer")
+    if scheme_of(url) not in ("https", scheme_of(source.url)):
+        raise FetchError("jwks_uri in the discovery document is not an https URL")
+    return url, issuer
+
+
+def _signing_keys(entries: list[Any]) -> tuple[tuple[str | None, Any], ...]:
+    """Load the keys that verify signatures. Other entries are skipped (RFC 7517 §5)."""
+    import jwt  # slow to import
+
+    keys = []
+    for entry in entries:
+        if isinstance(entry, dict) and entry.get("use") != "enc":
+            public = {name: entry[name] for name in _PUBLIC_PARAMETERS if name in entry}
+            with suppress(jwt.PyJWTError, ValueError, TypeError, KeyError, NotImplementedError):
+                key = jwt.PyJWK(public)
+                keys.append((key.key_id, key.key))
+    return tuple(keys)
+
+
+@dataclass
+class _Entry:
+    """The cache entry of one source."""
+
+    keys: KeySet | None = None
+    fetched_at: float = float("-inf")
+    attempted_at: float = float("-inf")
+    error: str = ""
+    """Why the last request failed; empty if it succeeded."""
+    request: asyncio.Task[None] | None = None
 
 
 class KeySets:
-    """The keys of all issuers that somebody has asked for."""
+    """A cache of the keys of the issuers that were used recently."""
 
-    def __init__(self, fetch: Callable[[Source], Coroutine[Any, Any, KeySet]]) -> None:
-        """Know nothing yet; ``fetch`` asks an issuer, for a limited time."""
+    def __init__(
+        self,
+        fetch: Callable[[Source], Coroutine[Any, Any, KeySet]] = fetch_keys,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """``fetch`` must finish within a limited time, and raise ``FetchError`` on failure."""
         self._fetch = fetch
-        self._asked: dict[Source, tuple[float, asyncio.Task[KeySet]]] = {}
-        """When, and what came of it."""
+        self._clock = clock
+        self._entries: dict[Source, _Entry] = {}
 
-    async def find(self, source: Source, *, anew: bool = False) -> KeySet:
-        """Return the keys; ``anew``: those that are known do not fit, and there may be newer ones.
+    async def find(self, source: Source, *, refresh: bool = False) -> KeySet:
+        """Return an issuer's keys. With ``refresh``, look for newer ones even if they are fresh.
 
         Raises:
-            Exception: What ``fetch`` has raised, now or a moment ago.
+            FetchError: The issuer cannot be reached, and ``refresh`` is set or no usable keys are cached.
         """
-        loop = asyncio.get_running_loop()
-        asked_at, task = self._asked.get(source, (0.0, None))
-        if task is None or (task.done() and loop.time() - asked_at >= _age_max_s(task, anew=anew)):
-            self._asked.pop(source, None)
-            if len(self._asked) >= _SOURCES_MAX:
-                del self._asked[next(iter(self._asked))]
-            # A task of its own: the question goes on when whoever asked first hangs up.
-            task = loop.create_task(self._fetch(source), name="keys of an issuer")
-            task.add_done_callback(_has_failed)  # else asyncio complains when nobody waited for it
-            self._asked[source] = (loop.time(), task)
-        return await asyncio.shield(task)
+        entry = self._entry(source)
+        if refresh or self._clock() - entry.fetched_at >= FRESH_S:
+            if entry.request is None and self._clock() - entry.attempted_at >= PAUSE_S:
+                # A task of its own, so that it continues if the client disconnects.
+                entry.request = asyncio.create_task(self._update(source, entry), name="fetch JWKS")
+            # During an outage, logins with a cached key do not wait for each retry.
+            can_proceed = entry.error and not refresh and self._is_usable(entry)
+            if entry.request is not None and not can_proceed:
+                await asyncio.shield(entry.request)
+        if entry.keys is None or not self._is_usable(entry) or (refresh and entry.error):
+            raise FetchError(entry.error)
+        return entry.keys
 
+    def _is_usable(self, entry: _Entry) -> bool:
+        return self._clock() - entry.fetched_at < STALE_S
 
-def _age_max_s(task: asyncio.Task[KeySet], *, anew: bool) -> float:
-    return _PAUSE_S if anew or _has_failed(task) else _KEPT_S
+    def _entry(self, source: Source) -> _Entry:
+        entry = self._entries[source] = self._entries.pop(source, _Entry())
+        if len(self._entries) > _SOURCES_MAX:
+            del self._entries[next(iter(self._entries))]
+        return entry
 
-
-def _has_failed(task: asyncio.Task[KeySet]) -> bool:
-    return task.cancelled() or task.exception() is not None
+    async def _update(self, source: Source, entry: _Entry) -> None:
+        try:
+            entry.keys = await self._fetch(source)
+            entry.fetched_at, entry.error = self._clock(), ""
+        except FetchError as error:
+            entry.error = str(error)
+        finally:
+            entry.attempted_at, entry.request = self._clock(), None

@@ -98,9 +98,11 @@ async def _apply(
             await _put(kv, word, known.get(item.get("Name")), item)
             yield word, str(item.get("Name")), _done(item.get("Name") in known)
     for item in document.get("Tokens", ()):
-        accessor = await _accessor(cluster, item.get("SecretID", ""))
-        await _put(kv, "token", accessor, item)
-        yield "token", item.get("Description", ""), _done(accessor is not None)
+        existing = await _token_with_secret(cluster, item.get("SecretID", ""))
+        if existing.get("ExpirationTime"):  # the TTL was applied when the token was created
+            item = {name: value for name, value in item.items() if name != "ExpirationTTL"}
+        await _put(kv, "token", existing.get("AccessorID"), item)
+        yield "token", item.get("Description", ""), _done(bool(existing))
     methods = document.get("AuthMethods", ())
     there = [item["Name"] for item in await _list(kv, "auth-methods")] if methods else []
     for item in methods:
@@ -131,7 +133,9 @@ async def _bind(
 
 def _rule(item: Item) -> tuple[str, ...]:
     names = ("AuthMethod", "BindType", "BindName", "Selector")
-    return tuple([str(item.get(name) or "") for name in names])
+    variables = item.get("BindVars")
+    variable = variables.get("Name") or variables.get("name") if isinstance(variables, dict) else ""
+    return tuple([str(value or "") for value in (*map(item.get, names), variable)])
 
 
 async def _list(kv: KvnodeClient, route: str) -> list[Item]:
@@ -145,16 +149,15 @@ async def _put(kv: KvnodeClient, route: str, known: str | None, item: Item) -> N
     await kv.requester.ask("PUT", path, body=json.dumps(item).encode())
 
 
-async def _accessor(cluster: Cluster, secret: str) -> str | None:
-    """Return the accessor of the token with this secret; None: there is no such token."""
+async def _token_with_secret(cluster: Cluster, secret: str) -> Item:
+    """Return the token with this secret, or an empty object if there is none."""
     if not secret:
-        return None  # else it would be that of whoever asks
+        return {}  # otherwise the caller's own token would be returned
     async with replace(cluster, token=secret).client(patient=False) as kv:
         try:
-            found = await ask_object(kv, "/v1/acl/token/self")
+            return dict(await ask_object(kv, "/v1/acl/token/self"))
         except PermissionDenied:
-            return None
-        return str(found["AccessorID"])
+            return {}
 
 
 def _done(known: bool) -> str:

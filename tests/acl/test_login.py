@@ -16,7 +16,6 @@ from structlog.testing import capture_logs
 from kvnode.acl.directory import find_all
 from kvnode.acl.documents import Token, hashed, token_rows
 from kvnode.auth.key_sets import KeySets, Source
-from kvnode.http.acl.identities import fetch_keys
 from kvnode.store.acl import AclWrite
 from kvnode.tls.authority import make_ca
 
@@ -138,7 +137,7 @@ WITHOUT_KEYS = {name: value for name, value in CONFIG.items() if name != "JWTVal
 
 async def test_keys_may_come_from_a_url(ruled, serve, monkeypatch):
     """However many there are; and they are not asked for again by each who tries."""
-    monkeypatch.setattr("kvnode.auth.key_sets._PAUSE_S", 300.0)
+    monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 300.0)
     others = [JWK | {"kid": f"other-{number}"} for number in range(2000)]
     url, asked = await serve({"/keys": {"keys": [*others, JWK]}})
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
@@ -154,10 +153,10 @@ async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
     url, asked = await serve(answers)
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
     assert "no known key" in (await login(ruled, signed())).text
-    answers["/keys"] = {"keys": []}
-    monkeypatch.setattr("kvnode.auth.key_sets._PAUSE_S", 0.0)
+    answers["/keys"] = {"error": "maintenance"}
+    monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 0.0)
     for _ in range(2):
-        assert "answers no keys" in (await login(ruled, signed())).text
+        assert "not a JWKS" in (await login(ruled, signed())).text
     answers["/keys"] = {"keys": [JWK]}
     assert (await login(ruled, signed())).status == 200
     assert len(asked) == 4
@@ -165,8 +164,8 @@ async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
 
 async def test_many_at_once_share_one_question(ruled, serve):
     url, asked = await serve({"/keys": {"keys": [JWK]}})
-    source = Source(f"{url}/keys", None, False)
-    key_sets = KeySets(fetch_keys)
+    source = Source(f"{url}/keys", "", False)
+    key_sets = KeySets()
     impatient = asyncio.create_task(key_sets.find(source))
     await asyncio.sleep(0)
     impatient.cancel()
@@ -252,7 +251,7 @@ async def test_with_its_method_all_its_tokens_go(ruled):
     [
         ("auth-method", {"Name": "x", "Type": "jwt"}, "exactly one of"),
         ("auth-method", {"Name": "x", "Type": "jwt", "Config": {"Foo": 1}}, "invalid keys: Foo"),
-        ("auth-method", {"Name": "x", "Type": "jwt", "Config": {"JWKSURL": [1]}}, "be a text"),
+        ("auth-method", {"Name": "x", "Type": "jwt", "Config": {"JWKSURL": [1]}}, "only strings"),
         (
             "auth-method",
             {"Name": "x", "Type": "jwt", "Config": {"JWKSURL": "x", "ClockSkewLeeway": "soon"}},

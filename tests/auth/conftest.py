@@ -8,9 +8,10 @@ from kvnode.http.completion import wait_for
 from kvnode.levels import LEVEL
 from kvnode.store.control import RaiseLevel
 from tests.acl.conftest import MANAGEMENT, Ruled, ruled
+from tests.acl.test_login import serve
 from tests.http.conftest import Start, start
 
-__all__ = ["ruled", "start"]
+__all__ = ["ruled", "serve", "start"]
 
 
 async def start_with_acls(start: Start, **settings: object) -> Ruled:

@@ -105,6 +105,21 @@ def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path)
         assert [rule["Selector"] for rule in json.load(answer)] == ['serviceaccount.name=="shop"']
 
 
+def test_second_apply_keeps_a_token_with_a_ttl_and_updates_bind_variables(
+    url: str, tmp_path: Path
+) -> None:
+    access, file = document(tmp_path), tmp_path / "access.json"
+    access["Tokens"] = [{"SecretID": "44444444-4444-4444-8444-444444444441", "ExpirationTTL": "1h"}]
+    rule = {"BindType": "templated-policy", "BindName": "builtin/service"}
+    for name in ("old", "new"):
+        access["BindingRules"][0] |= rule | {"BindVars": {"Name": name}}
+        file.write_text(json.dumps(access))
+        done = run(url, MANAGEMENT, "acl", "apply", str(file))
+        assert done.exit_code == 0, done.output
+        assert "binding rule builtin/service: made" in done.output
+    assert "binding rule builtin/service: deleted" in done.output
+
+
 @pytest.mark.parametrize(
     "text",
     [

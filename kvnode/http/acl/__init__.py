@@ -1,11 +1,12 @@
-"""Tokens, policies and roles as Consul's clients send them and see them.
+"""The JSON form of tokens, policies, roles, auth methods and binding rules, as Consul's clients know it.
 
-``bodies`` reads and judges what is sent: names, links to policies and roles, times at which a token ends.
-An unknown member is refused, since it might have been a limit. ``shown`` writes the answers, with the
-members that Consul has and in its order.
+``bodies`` decodes and validates requests. It rejects an unknown field, which might have been meant as a
+restriction. ``shown`` builds responses with Consul's fields, in Consul's order. ``rows`` runs reads and
+changes against the store, and ``selectors`` compiles the selectors of binding rules.
 
-A secret is never among them, except in the answer to whoever has just made the token, or shows it: the
-store keeps only its hash.
+A response contains a secret only if the request created that token or presented it. The store holds only the
+hash of a secret.
 
-What may be done by whom is in ``kvnode.acl``, and the routes themselves are in ``kvnode.http.routes.acl``.
+Authorization is in ``kvnode.acl``, authentication in ``kvnode.auth``, and the routes are in
+``kvnode.http.routes.acl`` and ``kvnode.http.routes.login``.
 """

@@ -112,7 +112,7 @@ class AclRows:
     def list(
         self, request: Request, question: Hashable, each: Callable[[View], Iterator[Any]]
     ) -> Read:
-        """Answer with an array; ``each`` yields its items, and None for a row that has none."""
+        """Respond with an array. ``each`` yields the items, and None for a row that is left out."""
         options = request.options.judged()
         document = Document(
             question, lambda view: (self._read_index(view.get), Items(each(view))), options.pretty

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from typing import Any
 
-from kvnode.acl.directory import find, find_policy
+from kvnode.acl.directory import find, find_policy, policies_of, roles_of
 from kvnode.acl.documents import (
     ANONYMOUS,
     ANONYMOUS_ID,
@@ -20,6 +20,7 @@ from kvnode.acl.documents import (
     Token,
     to_document,
 )  # fmt: skip
+from kvnode.acl.templates import NAME, TEMPLATES
 from kvnode.go_text import format_duration
 from kvnode.store.engine import Source
 
@@ -59,12 +60,46 @@ def token_json(source: Source, token: Token, secret: str = "") -> dict[str, Any]
     return shown | _end(token)
 
 
+def expansion_json(source: Source, token: Token) -> dict[str, Any]:
+    """Return the fields that ``?expanded`` adds to a token: its roles and all its policies in full."""
+    roles = roles_of(source, token)
+    all_grants = [token.grants, *[role.grants for role in roles]]
+    policies = policies_of(source, all_grants)
+    for grants in all_grants:
+        templates = [
+            *[("builtin/service", *service) for service in grants.services],
+            *[("builtin/node", *node) for node in grants.nodes],
+            *grants.templates,
+        ]
+        policies += [
+            synthetic_policy(template, name)._replace(datacenters=tuple(datacenters))
+            for template, name, *datacenters in templates
+            if template in TEMPLATES
+        ]
+    return {
+        "ExpandedPolicies": [policy_json(policy) for policy in dict.fromkeys(policies)],
+        "ExpandedRoles": [role_json(source, role) for role in roles],
+        "NamespaceDefaultPolicyIDs": None,
+        "NamespaceDefaultRoleIDs": None,
+    }
+
+
+def synthetic_policy(template: str, name: str) -> Policy:
+    """Return the policy that a template produces for a name."""
+    rules = TEMPLATES[template].text.replace(NAME, name)
+    policy_id = sha256(rules.encode()).hexdigest()[:32]
+    description = f"synthetic policy generated from templated policy: {template}"
+    return Policy(policy_id, f"synthetic-policy-{policy_id}", description, rules)
+
+
 def method_json(method: AuthMethod, *, config: bool = True) -> dict[str, Any]:
     """Show an auth method; lists leave out its configuration."""
     shown: dict[str, Any] = {}
     if method.token_ttl_ns:
         shown["MaxTokenTTL"] = format_duration(method.token_ttl_ns)
     shown |= {"Name": method.row_id, "Type": method.type}
+    if method.display_name:
+        shown["DisplayName"] = method.display_name
     if method.description:
         shown["Description"] = method.description
     if method.locality:

@@ -8,6 +8,7 @@ Unlike in Consul a secret is shown once, when it is made: only its hash is kept.
 
 from __future__ import annotations
 
+import time
 import uuid
 from collections.abc import Callable, Coroutine, Iterator
 from datetime import UTC, datetime
@@ -16,6 +17,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
+from kvnode import limits
+from kvnode.acl import sizes
 from kvnode.acl.directory import MANAGEMENT, find, find_all, find_named, find_policy
 from kvnode.acl.documents import (
     ANONYMOUS_ID,
@@ -33,17 +36,18 @@ from kvnode.acl.documents import (
     token_rows,
 )
 from kvnode.errors import PermissionDenied
+from kvnode.go_json import Members
 from kvnode.go_text import quote
 from kvnode.http.access import AccessControl
 from kvnode.http.acl import bodies
 from kvnode.http.acl.rows import AclRows, Change, at, ended, new_token, replacing, rows_of
-from kvnode.http.acl.shown import policy_json, role_json, token_json
+from kvnode.http.acl.shown import expansion_json, policy_json, role_json, token_json
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Refusal, Response
+from kvnode.http.messages import Refusal, Response, json_answer
 from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
 from kvnode.http.openapi import summary_of
 from kvnode.http.operations import Read, Request
-from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
+from kvnode.http.parameters import BLOCKING, DC, FLAG, PRETTY, Parameter
 from kvnode.http.router import Route
 from kvnode.http.routes import templates
 from kvnode.http.routes.absent import disabled
@@ -51,14 +55,31 @@ from kvnode.http.routes.login import LoginRoutes
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import AclPut, read_acl_row
 from kvnode.store.engine import Engine
+from kvnode.store.steps import Steps
 from kvnode.store.view import View
 
 _NO_POLICY: Final = "Requested policy does not exist: ACL not found"
 _WRITE: Final = (PRETTY, DC)
-_OF: Final = (
-    Parameter("policy", "Only tokens with this policy, by its id."),
-    Parameter("role", "Only tokens with this role, by its id."),
+_TOKEN_FILTERS: Final = (
+    Parameter("policy", "Only tokens that link the policy with this ID."),
+    Parameter("role", "Only tokens that link the role with this ID."),
+    Parameter("authmethod", "Only tokens that the auth method with this name created."),
+    Parameter("servicename", "Only tokens with a service identity of this name."),
 )
+_ROLE_FILTER: Final = Parameter("policy", "Only roles that link the policy with this ID.")
+_EXPANDED: Final = Parameter("expanded", "Include the token's policies and roles in full.", FLAG)
+_NO_REPLICATION: Final = {
+    "Enabled": False,
+    "Running": False,
+    "SourceDatacenter": "",
+    "ReplicationType": "",
+    "ReplicatedIndex": 0,
+    "ReplicatedRoleIndex": 0,
+    "ReplicatedTokenIndex": 0,
+    "LastSuccess": "0001-01-01T00:00:00Z",
+    "LastError": "0001-01-01T00:00:00Z",
+    "LastErrorMessage": "",
+}
 
 
 class AclRoutes:
@@ -75,7 +96,11 @@ class AclRoutes:
         self._is_on = access is not None
         self._access = access or AccessControl(replica, settings)
         self._login = LoginRoutes(replica, self._access, settings).routes()
-        self._datacenter = settings.datacenter
+        self._agent_json = {
+            "AgentACLDefaultPolicy": "deny" if settings.acl_default_policy == "deny" else "allow",
+            "AgentACLDownPolicy": "deny",
+            "ResolvedByAgent": settings.node_name,
+        }
         self._reset_file = Path(settings.data_dir or ".") / "acl-bootstrap-reset"
         """Holds the "reset index" that a refused bootstrap tells."""
 
@@ -83,11 +108,12 @@ class AclRoutes:
         """Declare them."""
         acl = "/v1/acl/"
         declared: tuple[Route, ...] = (
-            Route("PUT", acl + "bootstrap", self.bootstrap, needs=anybody),
+            Route("PUT", acl + "bootstrap", self.bootstrap, _WRITE, needs=anybody),
+            Route("GET", acl + "replication", _replication, _WRITE, needs=anybody),
             Route("GET", acl + "token/self", self.own_token, BLOCKING, needs=anybody),
-            Route("GET", acl + "tokens", self.tokens, (*_OF, *BLOCKING), needs=ACL_READ),
+            Route("GET", acl + "tokens", self.tokens, (*_TOKEN_FILTERS, *BLOCKING), needs=ACL_READ),
             Route("PUT", acl + "token", self.create_token, _WRITE, needs=ACL_WRITE),
-            Route("GET", acl + "token/", self.token, BLOCKING, needs=ACL_READ),
+            Route("GET", acl + "token/", self.token, (_EXPANDED, *BLOCKING), needs=ACL_READ),
             Route("PUT", acl + "token/", self.update_token, _WRITE, needs=ACL_WRITE),
             Route("DELETE", acl + "token/", self.delete_token, _WRITE, needs=ACL_WRITE),
             Route("GET", acl + "policies", self.policies, BLOCKING, needs=ACL_READ),
@@ -96,7 +122,7 @@ class AclRoutes:
             Route("GET", acl + "policy/", self.policy, BLOCKING, needs=ACL_READ),
             Route("PUT", acl + "policy/", self.write_policy, _WRITE, needs=ACL_WRITE),
             Route("DELETE", acl + "policy/", self.delete_policy, _WRITE, needs=ACL_WRITE),
-            Route("GET", acl + "roles", self.roles, BLOCKING, needs=ACL_READ),
+            Route("GET", acl + "roles", self.roles, (_ROLE_FILTER, *BLOCKING), needs=ACL_READ),
             Route("PUT", acl + "role", self.write_role, _WRITE, needs=ACL_WRITE),
             Route("GET", acl + "role/name/", self.role_named, BLOCKING, needs=ACL_READ),
             Route("GET", acl + "role/", self.role, BLOCKING, needs=ACL_READ),
@@ -113,8 +139,10 @@ class AclRoutes:
     # -- tokens ---------------------------------------------------------------------------------------
 
     def bootstrap(self, request: Request) -> Read:
-        """Make the first token, which may do everything; once."""
-        secret = str(uuid.uuid4())
+        """Create the first management token. This succeeds only once."""
+        members = bodies.read_members(request.body or b"{}", "Bootstrap")
+        with bodies.decoding("Bootstrap"):
+            secret = _chosen_id(members, "BootstrapSecret")
         token = new_token(secret)._replace(
             description="Bootstrap Token (Global Management)", grants=Grants((MANAGEMENT_ID,))
         )
@@ -127,6 +155,7 @@ class AclRoutes:
             if is_done and not self._is_reset(index):
                 reason = f"ACL bootstrap no longer allowed (reset index: {index})"
                 raise PermissionDenied(f"Permission denied: {reason}")
+            self._check_unused(engine, token.row_id, secret)
             return Change(
                 [*token_rows(token), AclPut(*BOOTSTRAP, b"")],
                 (),
@@ -149,6 +178,9 @@ class AclRoutes:
         secret = request.secret
         if not secret:
             raise PermissionDenied("ACL not found")
+        if _EXPANDED.name in request.options.values:
+            problem = "is not supported here; read the token by its AccessorID"
+            raise Refusal(400, f'Bad request: the query parameter "expanded" {problem}')
         return self._rows.read(
             request,
             lambda _: self._access.token(secret),
@@ -156,46 +188,44 @@ class AclRoutes:
         )
 
     def tokens(self, request: Request) -> Read:
-        """List the tokens, without their secrets."""
-        policy, role = [request.options.first(parameter.name) for parameter in _OF]
+        """List the tokens that have not expired, without their secrets."""
+        bodies.reject_parameters(request, "authmethod-ns", "authmethod-partition")
+        wanted = tuple([(request.options.first(one.name) or "").lower() for one in _TOKEN_FILTERS])
 
         def each(view: View) -> Iterator[Any]:
-            built_in = self._access.built_in()
+            now, built_in = datetime.now(UTC), self._access.built_in()
             others = [token for token in built_in if find(view, Token, token.row_id) is None]
             for token in chain(find_all(view, Token), others):
-                is_wanted = (not policy or policy in token.grants.policies) and (
-                    not role or role in token.roles
-                )
-                yield token_json(view, token) if is_wanted else None
+                is_listed = _matches(token, *wanted) and not token.is_over(now)
+                yield token_json(view, token) if is_listed else None
 
-        return self._rows.list(request, ("tokens", policy, role), each)
+        # Tokens expire without a change of the index, so a cached list is valid for one second only.
+        return self._rows.list(request, ("tokens", wanted, int(time.time())), each)
 
     def token(self, request: Request) -> Read:
         """Read a token by its accessor; its secret is hidden."""
         accessor = bodies.wanted_id(request, "token")
-        return self._rows.read(
-            request, lambda engine: self._find_token(engine, accessor), token_json
-        )
+
+        def show(engine: Engine, token: Token) -> dict[str, Any]:
+            shown = token_json(engine, token)
+            if _EXPANDED.name in request.options.values:
+                shown |= expansion_json(engine, token) | self._agent_json
+            return shown
+
+        return self._rows.read(request, lambda engine: self._find_token(engine, accessor), show)
 
     def _find_token(self, engine: Engine, accessor: str) -> Token | None:
+        """Return a stored or built-in token, unless it has expired."""
         built_in = (token for token in self._access.built_in() if token.row_id == accessor)
-        return find(engine, Token, accessor) or next(built_in, None)
+        token = find(engine, Token, accessor) or next(built_in, None)
+        return None if token is None or token.is_over(datetime.now(UTC)) else token
 
     def create_token(self, request: Request) -> Read:
-        """Make a token; its secret is in the answer, and never shown again."""
+        """Create a token. Its secret is in the response, and is never shown again."""
         members = bodies.read_members(request.body, "Token")
         now = datetime.now(UTC)
-        try:
-            accessor = members.text("AccessorID") or str(uuid.uuid4())
-            secret = members.text("SecretID") or str(uuid.uuid4())
-        except ValueError as error:
-            raise bodies.failed("Token", error) from error
-        for given in (accessor, secret):
-            if not bodies.is_id(given):
-                raise Refusal(500, f"Invalid Token: {quote(given)} is not a valid UUID")
-            if given.startswith(RESERVED):
-                message = f"Invalid Token: UUIDs with the prefix {quote(RESERVED)} are reserved"
-                raise Refusal(500, message)
+        with bodies.decoding("Token"):
+            accessor, secret = _chosen_id(members, "AccessorID"), _chosen_id(members, "SecretID")
         made = Token(
             accessor,
             hashed(secret),
@@ -204,11 +234,8 @@ class AclRoutes:
         )
 
         def plan(engine: Engine) -> Change:
-            if find(engine, Token, accessor) is not None:
-                raise Refusal(500, "Invalid Token: AccessorID is already in use")
-            if read_acl_row(engine.get, SECRET, made.secret) is not None:
-                raise Refusal(500, "Invalid Token: SecretID is already in use")
-            token = bodies.read_token(members, engine, made, self._datacenter)
+            self._check_unused(engine, accessor, secret)
+            token = bodies.read_token(members, engine, made)
             return Change(
                 token_rows(token),
                 ended(engine, now, accessor),
@@ -217,37 +244,44 @@ class AclRoutes:
 
         return self._rows.change(plan)
 
+    def _check_unused(self, engine: Engine, accessor: str, secret: str) -> None:
+        """Reject an ID that is the accessor or the secret of another token. Accessors are not secret."""
+        configured = [token.secret for token in self._access.built_in()]
+        for name, value in (("AccessorID", accessor), ("SecretID", secret)):
+            is_secret = hashed(value) in configured or read_acl_row(
+                engine.get, SECRET, hashed(value)
+            )
+            if is_secret or find(engine, Token, value) is not None:
+                raise Refusal(500, f"Invalid Token: {name} is already in use")
+
     def update_token(self, request: Request) -> Read:
-        """Change what a token may do, or make another one like it (``…/clone``)."""
+        """Update a token, or clone it (``…/clone``)."""
         accessor, slash, verb = request.name.partition("/")
         members = bodies.read_members(request.body or b"{}", "Token")
-        if slash and verb == "clone":
-            return self._clone(accessor, members)
-        try:
+        if verb == "clone":
+            return self._clone(accessor, bodies.read_clone_description(members))
+        if slash and verb:
+            raise Refusal(400, "Bad request: only /clone may follow the AccessorID in the path")
+        with bodies.decoding("Token"):
             given, secret = members.text("AccessorID"), members.text("SecretID")
-        except ValueError as error:
-            raise bodies.failed("Token", error) from error
         if given and given != accessor:
             raise Refusal(400, "Bad request: Token Accessor ID in URL and payload do not match")
 
         def plan(engine: Engine) -> Change:
-            former = self._known_token(engine, accessor)
+            former = self._find_token(engine, accessor)
+            if former is None:
+                raise Refusal(500, f"Cannot find token {quote(accessor)}")
             if secret and secret != HIDDEN and hashed(secret) != former.secret:
                 raise Refusal(500, "Changing a tokens SecretID is not permitted")
-            token = bodies.read_token(members, engine, former, self._datacenter)
+            bodies.check_expiry_unchanged(members, former)
+            token = bodies.read_token(members, engine, former)
             if token.local != former.local:
                 raise Refusal(500, f"cannot toggle local mode of {accessor}")
             return Change(token_rows(token), (), lambda index: token_json(engine, at(token, index)))
 
         return self._rows.change(plan)
 
-    def _known_token(self, engine: Engine, accessor: str) -> Token:
-        found = self._find_token(engine, accessor)
-        if found is None:
-            raise Refusal(500, f"Cannot find token {quote(accessor)}")
-        return found
-
-    def _clone(self, accessor: str, members: Any) -> Read:
+    def _clone(self, accessor: str, description: str) -> Read:
         secret = str(uuid.uuid4())
         made = new_token(secret)
 
@@ -260,7 +294,7 @@ class AclRoutes:
                 secret=made.secret,
                 created=made.created,
                 create_index=0,
-                description=members.text("Description") or former.description,
+                description=description or former.description,
             )
             return Change(
                 token_rows(token), (), lambda index: token_json(engine, at(token, index), secret)
@@ -269,13 +303,21 @@ class AclRoutes:
         return self._rows.change(plan)
 
     def delete_token(self, request: Request) -> Read:
-        """Delete a token: from that entry of the log on it can do nothing."""
+        """Delete a token. It has no rights from that log entry on."""
         accessor = bodies.wanted_id(request, "token")
         if accessor == ANONYMOUS_ID:
             raise Refusal(500, "Delete operation not permitted on the anonymous token")
 
         def plan(engine: Engine) -> Change:
             former = find(engine, Token, accessor)
+            configured = [token.secret for token in self._access.built_in()]
+            # Removing the row of a configured secret would leave that secret with all rights.
+            if former.secret in configured if former else accessor == MANAGEMENT_ID:
+                raise Refusal(
+                    500,
+                    "Delete operation not permitted on the initial management token: remove "
+                    "acl_initial_management from the settings of every node and restart them",
+                )
             return Change((), [] if former is None else rows_of(former), lambda _: True)
 
         return self._rows.change(plan)
@@ -309,18 +351,19 @@ class AclRoutes:
         )
 
     def write_policy(self, request: Request) -> Coroutine[Any, Any, Response]:
-        """Make a policy, or change one."""
+        """Create or update a policy."""
         members = bodies.read_members(request.body, "Policy")
         row_id, is_new = bodies.row_id(members, request, "Policy", "policy")
         if row_id == MANAGEMENT_ID:
             what = "Changing the Rules for the builtin global-management policy"
             raise Refusal(500, f"{what} is not permitted")
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> Change | Steps[Change]:
             former = find(engine, Policy, row_id)
             if former is None and not is_new:
                 raise Refusal(500, f"cannot find policy {row_id}")
-            return replacing(former, bodies.read_policy(members, engine, row_id), policy_json)
+            policy = bodies.read_policy(members, engine, row_id)
+            return _within_limits(engine, former, policy, replacing(former, policy, policy_json))
 
         return self._rows.change_after(partial(bodies.read_ahead, members), request, plan)
 
@@ -336,9 +379,14 @@ class AclRoutes:
 
     def roles(self, request: Request) -> Read:
         """List the roles."""
-        return self._rows.list(
-            request, "roles", lambda view: (role_json(view, role) for role in find_all(view, Role))
-        )
+        policy = (request.options.first(_ROLE_FILTER.name) or "").lower()
+
+        def each(view: View) -> Iterator[Any]:
+            for role in find_all(view, Role):
+                is_wanted = not policy or policy in role.grants.policies
+                yield role_json(view, role) if is_wanted else None
+
+        return self._rows.list(request, ("roles", policy), each)
 
     def role(self, request: Request) -> Read:
         """Read a role by its id."""
@@ -354,21 +402,59 @@ class AclRoutes:
             request, lambda engine: find_named(engine, Role, name), role_json, Refusal(404, "")
         )
 
-    def write_role(self, request: Request) -> Read:
-        """Make a role, or change one."""
+    def write_role(self, request: Request) -> Coroutine[Any, Any, Response]:
+        """Create or update a role."""
         members = bodies.read_members(request.body, "Role")
         row_id, is_new = bodies.row_id(members, request, "Role", "role")
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> Change | Steps[Change]:
             former = find(engine, Role, row_id)
             if former is None and not is_new:
                 raise Refusal(500, f"cannot find role {row_id}")
-            role = bodies.read_role(members, engine, row_id, self._datacenter)
-            return replacing(former, role, partial(role_json, engine))
+            role = bodies.read_role(members, engine, row_id)
+            change = replacing(former, role, partial(role_json, engine))
+            return _within_limits(engine, former, role, change)
 
-        return self._rows.change(plan)
+        return self._rows.change_in_turns(request, plan)
 
     def delete_role(self, request: Request) -> Read:
         """Delete a role; tokens that have it lose its rules."""
         row_id = bodies.wanted_id(request, "role")
         return self._rows.change(lambda _: Change((), [(KINDS[Role], row_id)], lambda _: True))
+
+
+def _replication(_request: Request) -> Response:
+    """Read the status of ACL replication between datacenters, which is always disabled."""
+    return json_answer(_NO_REPLICATION)
+
+
+def _chosen_id(members: Members, name: str) -> str:
+    """Return the UUID that the client chose for a field, or a random one."""
+    value = members.text(name) or str(uuid.uuid4())
+    if not bodies.is_id(value):
+        raise Refusal(500, f"Invalid Token: {name} is not a valid UUID")
+    if value.startswith(RESERVED):
+        raise Refusal(500, f"Invalid Token: UUIDs with the prefix {quote(RESERVED)} are reserved")
+    return value
+
+
+def _matches(token: Token, policy: str, role: str, method: str, service: str) -> bool:
+    """Whether a token passes all the filters that are not empty. They are given in lower case."""
+    return (
+        (not policy or policy in token.grants.policies)
+        and (not role or role in token.roles)
+        and (not method or method == token.auth_method.lower())
+        and (not service or any(name == service for name, *_ in token.grants.services))
+    )
+
+
+def _within_limits(
+    engine: Engine, former: Policy | Role | None, update: Policy | Role, change: Change
+) -> Steps[Change]:
+    """Return ``change`` unless the update takes a token over the limit on its rules."""
+    if former is not None:
+        try:
+            yield from sizes.check_update(engine, former, update)
+        except limits.LimitError as error:
+            raise Refusal(400, f"Bad request: {error}") from error
+    return change

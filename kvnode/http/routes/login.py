@@ -1,42 +1,41 @@
-"""``/v1/acl/login``: tokens for whoever can prove its identity, and the rules by which they get them.
+"""``/v1/acl/login``, and the auth methods and binding rules that it uses.
 
-An auth method says whom it trusts (``http.acl.identities``), and binding rules say what those may do whom a
-selector fits, such as ``serviceaccount.namespace==shop``.
+An auth method verifies a bearer token (``kvnode.auth``). Each binding rule whose selector matches the
+resulting identity, such as ``serviceaccount.namespace==shop``, adds rights to the new token.
 """
 
 from __future__ import annotations
 
 import json
-import re
 import uuid
 from collections.abc import Coroutine
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from kvnode.acl.directory import find, find_all, find_named
+from kvnode import limits
+from kvnode.acl import sizes
+from kvnode.acl.directory import binding_rule_rows, find, find_all
 from kvnode.acl.documents import (
+    BIND_TYPES,
     KINDS,
+    TEMPLATED,
     AuthMethod,
     BindingRule,
     Grants,
-    Role,
     Token,
+    from_row,
     token_rows,
 )
-from kvnode.auth.key_sets import KeySets
-from kvnode.errors import BadRequest, PermissionDenied
-from kvnode.go_text import INT64_MAX, parse_duration_ns, quote
+from kvnode.auth import bindings
+from kvnode.auth.authenticator import Authenticator, LoginQueue, config_of
+from kvnode.auth.identity import Identity, LoginError
+from kvnode.auth.method_config import METHOD_TYPES, validate_config, without_credentials
+from kvnode.errors import BadRequest, LevelTooLow, PermissionDenied
+from kvnode.go_json import Members
+from kvnode.go_text import format_duration, quote
 from kvnode.http.access import AccessControl
 from kvnode.http.acl import bodies
-from kvnode.http.acl.identities import (
-    Identity,
-    check_config,
-    fetch_keys,
-    identify,
-    selectable,
-    variables_of,
-)
 from kvnode.http.acl.rows import (
     AclRows,
     Change,
@@ -47,6 +46,7 @@ from kvnode.http.acl.rows import (
     rows_of,
     without_method,
 )
+from kvnode.http.acl.selectors import parse_selector
 from kvnode.http.acl.shown import binding_rule_json, method_json, token_json
 from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.context import HttpSettings
@@ -54,22 +54,32 @@ from kvnode.http.messages import Refusal, Response, json_answer
 from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
-from kvnode.http.registry.filters import parse_filter
 from kvnode.http.router import Route
+from kvnode.levels import release_of
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import AclWrite, read_acl_index
+from kvnode.store.acl import AclRow, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
 from kvnode.store.results import Refused
 
 _WRITE: Final = (PRETTY, DC)
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this method.")
-_VARIABLE: Final = re.compile(r"\$\{([^}]*)\}")
-_TEMPLATED: Final = "templated-policy"
-_BIND_TYPES: Final = ("service", "role", "node", _TEMPLATED)
+_TOKEN_TTL_MIN_NS: Final = 10**9
+"""Catches a number of seconds where nanoseconds are expected."""
+_POLICY_BINDING_LEVEL: Final = 2
+"""The feature level of ``BindType: policy``. Earlier releases fail a login that such a rule selects."""
+
+
+class _VerifiedLogin(NamedTuple):
+    """The bindings of a login, and the method and rules that they were computed from."""
+
+    method: AuthMethod
+    rules: list[AclRow]
+    identity: Identity
+    bindings: list[bindings.Binding]
 
 
 class LoginRoutes:
-    """The handlers."""
+    """The handlers of logins, auth methods and binding rules."""
 
     def __init__(
         self, replica: ReplicaFacade, access: AccessControl, settings: HttpSettings
@@ -77,11 +87,13 @@ class LoginRoutes:
         self._replica = replica
         self._rows = AclRows(replica)
         self._access = access
-        self._key_sets = KeySets(fetch_keys)
+        self._authenticator = Authenticator()
+        self._commits = LoginQueue(1)
+        """Each login changes the ACL index, so all but one of several concurrent proposals would fail."""
         self._datacenter = settings.datacenter
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the routes that this class handles."""
         method, rule = "/v1/acl/auth-method", "/v1/acl/binding-rule"
         return (
             Route("POST", "/v1/acl/login", self.login, _WRITE, needs=anybody),
@@ -101,90 +113,79 @@ class LoginRoutes:
     # -- logging in -----------------------------------------------------------------------------------
 
     async def login(self, request: Request) -> Response:
-        """Get a token for an identity."""
+        """Exchange a bearer token for an ACL token."""
         members = bodies.read_members(request.body, "Login")
+        with bodies.decoding("Login"):
+            name = bodies.limited_text(members, "AuthMethod", limits.ACL_NAME)
+            bearer = bodies.limited_text(members, "BearerToken", limits.BEARER_TOKEN)
+            description = _login_description(members)
         try:
-            name, bearer = members.text("AuthMethod"), members.text("BearerToken")
-            meta = members.typed("Meta", dict, "map[string]string") or {}
-        except ValueError as error:
-            raise bodies.failed("Login", error) from error
-        try:
-            return await self._log_in(request, name, bearer, meta)
-        except (PermissionDenied, Refusal) as error:
-            self._access.audit.login_failed(request.caller, name, error)
+            while True:
+                verified = await self._verify(name, bearer)
+                async with self._commits.slot():
+                    response = await self._commit(request, verified, description)
+                if response is not None:
+                    return response
+        except PermissionDenied as denied:
+            self._access.audit.login_failed(request.caller, name, denied)
             raise
+        except (LoginError, limits.LimitError) as error:
+            self._access.audit.login_failed(request.caller, name, error)
+            raise Refusal(500, str(error)) from error
 
-    async def _log_in(
-        self, request: Request, name: str, bearer: str, meta: dict[str, Any]
-    ) -> Response:
+    async def _verify(self, name: str, bearer: str) -> _VerifiedLogin:
+        """Verify a bearer token and evaluate the method's binding rules."""
         await catch_up(self._replica)
         method = find(self._replica.store.engine, AuthMethod, name)
         if method is None:
             raise PermissionDenied("ACL not found", lacks="an auth method of this name")
-        identity = await identify(method, bearer, self._key_sets)
-        secret = str(uuid.uuid4())
+        identity = await self._authenticator.identify(method, bearer)
+        rules = binding_rule_rows(self._replica.store.engine, name)
+        found = await self._authenticator.compute(partial(_evaluate, method, rules, identity))
+        return _VerifiedLogin(method, rules, identity, found)
+
+    async def _commit(
+        self, request: Request, login: _VerifiedLogin, description: str
+    ) -> Response | None:
+        """Store the token of a login. Return None if its method or rules have changed meanwhile."""
+        secret, name = str(uuid.uuid4()), login.method.row_id
         while True:
             engine = self._replica.store.engine
-            if find(engine, AuthMethod, name) != method:
-                return await self._log_in(request, name, bearer, meta)  # it changed meanwhile
-            token = self._grant(new_token(secret), method, identity, meta)
+            current = find(engine, AuthMethod, name), binding_rule_rows(engine, name)
+            if current != (login.method, login.rules):
+                return None
+            token = self._grant(new_token(secret)._replace(description=description), login)
             removals = tuple(ended(engine, datetime.now(UTC), token.row_id))
             command = AclWrite(read_acl_index(engine.get), tuple(token_rows(token)), removals)
             result = await wait_for(partial(self._replica.write, command))
             if not isinstance(result.value, Refused):
-                self._access.audit.logged_in(request.caller, token.row_id, name, identity.variables)
-                shown = token_json(engine, at(token, result.index), secret)
-                return json_answer(shown)
+                variables = login.identity.variables
+                self._access.audit.logged_in(request.caller, token.row_id, name, variables)
+                engine = self._replica.store.engine
+                return json_answer(token_json(engine, at(token, result.index), secret))
             await catch_up(self._replica)
 
-    def _grant(
-        self, token: Token, method: AuthMethod, identity: Identity, meta: dict[str, Any]
-    ) -> Token:
-        """Give a token what the binding rules say.
+    def _grant(self, token: Token, login: _VerifiedLogin) -> Token:
+        """Give a token the rights and the lifetime of a login.
 
         Raises:
-            PermissionDenied: They say nothing.
+            PermissionDenied: The binding rules give it nothing.
+            LimitError: They give it too much.
         """
-        engine = self._replica.store.engine
-        found: dict[str, list[str]] = {kind: [] for kind in _BIND_TYPES}
-        templates = []
-        for rule in find_all(engine, BindingRule):
-            if rule.method == method.row_id and _selects(rule, method, identity):
-                _check_variables(rule, method)  # the method may have changed
-                is_templated = rule.bind_type == _TEMPLATED
-                computed = rule.bind_variable if is_templated else rule.bind_name
-                name = _VARIABLE.sub(lambda each: identity.variables[each[1]], computed)
-                if is_templated:
-                    templates.append(
-                        (rule.bind_name, bodies.checked_variable(rule.bind_name, name))
-                    )
-                elif not bodies.is_identity(name) and rule.bind_type != "role":
-                    what = f"computed {quote(rule.bind_type)} bind name for bind target is invalid"
-                    raise Refusal(500, f"{what}: {quote(name)}")
-                found[rule.bind_type].append(name)
-        named = [find_named(engine, Role, name) for name in dict.fromkeys(found["role"])]
-        roles = sorted([role.row_id for role in named if role is not None])
-        if not (roles or found["service"] or found["node"] or templates):
+        engine, method = self._replica.store.engine, login.method
+        grants, roles = bindings.resolve(engine, login.bindings, self._datacenter)
+        if grants == Grants() and not roles:
             raise PermissionDenied(lacks="a binding rule")
-        description = "token created via login"
-        if meta:
-            description += ": " + json.dumps(meta, separators=(",", ":"), sort_keys=True)
-        expires = ""
-        if method.token_ttl_ns:
-            lasts = timedelta(microseconds=method.token_ttl_ns / 1000)
-            expires = bodies.stamp(datetime.now(UTC) + lasts)
-        return token._replace(
-            description=description,
-            grants=Grants(
-                services=tuple([(name,) for name in dict.fromkeys(found["service"])]),
-                nodes=tuple([(name, self._datacenter) for name in dict.fromkeys(found["node"])]),
-                templates=tuple(dict.fromkeys(templates)),
-            ),
-            roles=tuple(roles),
-            local=True,
+        lifetime = timedelta(microseconds=method.token_ttl_ns // 1000)
+        token = token._replace(
+            grants=grants,
+            roles=roles,
+            local=method.locality != "global",
             auth_method=method.row_id,
-            expires=expires,
+            expires=bodies.stamp(datetime.now(UTC) + lifetime) if method.token_ttl_ns else "",
         )
+        sizes.check_token(engine, token)
+        return token
 
     def logout(self, request: Request) -> Read:
         """Delete the token that the request shows, if it came from a login."""
@@ -210,46 +211,40 @@ class LoginRoutes:
         )
 
     def method(self, request: Request) -> Read:
-        """Read an auth method."""
+        """Read an auth method. Its credentials are shown only to a token that may write ACLs."""
         name = bodies.wanted_name(request, "auth method name")
+
+        def show(_: Engine, method: AuthMethod) -> dict[str, Any]:
+            shown = method_json(method)
+            needs = ACL_WRITE(request, self._replica.store)
+            if not all(self._access.allows(request.secret, need) for need in needs):
+                shown["Config"] = without_credentials(shown["Config"])
+            return shown
+
         return self._rows.read(
-            request,
-            lambda engine: find(engine, AuthMethod, name),
-            lambda _, method: method_json(method),
-            Refusal(404, ""),
+            request, lambda engine: find(engine, AuthMethod, name), show, Refusal(404, "")
         )
 
     def write_method(self, request: Request) -> Read:
-        """Make an auth method, or change one."""
+        """Create or update an auth method."""
         members = bodies.read_members(request.body, "AuthMethod")
-        try:
-            name = request.name or members.text("Name")
-            kind, description = members.text("Type"), members.text("Description")
-            ttl, locality = members.get("MaxTokenTTL"), members.text("TokenLocality")
-            ttl_ns = (
-                ttl if type(ttl) is int else parse_duration_ns(members.text("MaxTokenTTL") or "0")
-            )
-        except ValueError as error:
-            raise bodies.failed("AuthMethod", error) from error
-        if not 0 <= ttl_ns <= INT64_MAX:  # 0 would be for ever
-            raise Refusal(500, "Invalid Auth Method: MaxTokenTTL is not a possible duration")
-        bodies.check_name("Auth Method", name)
-        if kind not in ("jwt", "kubernetes"):
-            raise Refusal(500, "Invalid Auth Method: Type should be one of: [jwt kubernetes]")
-        config = members.get("Config") or {}
-        made = AuthMethod(
-            name, kind, description, ttl_ns, locality, json.dumps(config, sort_keys=True)
-        )
+        given, config = _read_method(members, request.name), members.get("Config") or {}
 
         def plan(engine: Engine) -> Change:
-            former = find(engine, AuthMethod, name)
+            former = find(engine, AuthMethod, given.row_id)
+            kind = given.type or (former.type if former else "")
+            if kind not in METHOD_TYPES:
+                raise Refusal(500, "Invalid Auth Method: Type should be one of: [jwt kubernetes]")
             if former is not None and former.type != kind:
                 raise Refusal(500, "the Type field of an Auth Method is immutable")
             try:
-                check_config(kind, config)
+                validate_config(kind, config)
+            except limits.LimitError as error:
+                raise bodies.failed("AuthMethod", error) from error
             except ValueError as error:
                 raise Refusal(500, f"Invalid Auth Method: {error}") from error
-            return replacing(former, made, method_json)
+            method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
+            return replacing(former, method, method_json)
 
         return self._rows.change(plan)
 
@@ -283,28 +278,30 @@ class LoginRoutes:
         )
 
     def write_rule(self, request: Request) -> Read:
-        """Make a binding rule, or change one."""
+        """Create or update a binding rule."""
         members = bodies.read_members(request.body, "BindingRule")
         row_id, is_new = bodies.row_id(members, request, "BindingRule", "binding rule")
-        try:
-            made = BindingRule(
+        with bodies.decoding("BindingRule"):
+            given = BindingRule(
                 row_id,
-                members.text("AuthMethod"),
-                members.text("BindType"),
-                members.text("BindName"),
-                members.text("Selector"),
-                members.text("Description"),
+                bodies.limited_text(members, "AuthMethod", limits.ACL_NAME),
+                bodies.limited_text(members, "BindType", limits.ACL_NAME),
+                bodies.limited_text(members, "BindName", limits.BIND_NAME),
+                bodies.limited_text(members, "Selector", limits.SELECTOR),
+                bodies.description_of(members),
                 bodies.variable_of(members, "BindVars"),
             )
-        except ValueError as error:
-            raise bodies.failed("BindingRule", error) from error
 
         def plan(engine: Engine) -> Change:
             former = find(engine, BindingRule, row_id)
             if former is None and not is_new:
                 raise Refusal(500, f"cannot find binding rule {row_id}")
-            _check_rule(engine, made)
-            return replacing(former, made, binding_rule_json)
+            rule = given._replace(method=given.method or (former.method if former else ""))
+            _check_rule(engine, rule, self._replica.store.level())
+            if former is None or former.method != rule.method:
+                with bodies.decoding("BindingRule"):
+                    limits.BINDING_RULES.check(len(binding_rule_rows(engine, rule.method)) + 1)
+            return replacing(former, rule, binding_rule_json)
 
         return self._rows.change(plan)
 
@@ -316,35 +313,80 @@ class LoginRoutes:
         )
 
 
-def _selects(rule: BindingRule, method: AuthMethod, identity: Identity) -> bool:
-    return not rule.selector or parse_filter(rule.selector, selectable(method))(identity.fields)
+def _login_description(members: Members) -> str:
+    """Return the description of a login's token, which includes the ``Meta`` of the request."""
+    meta = members.typed("Meta", dict, "map[string]string")
+    if not meta:
+        return "token created via login"
+    if not all(value is None or isinstance(value, str) for value in meta.values()):
+        raise ValueError("the values of Meta must be strings")
+    encoded = json.dumps(meta, separators=(",", ":"), sort_keys=True)
+    limits.LOGIN_META.check(len(encoded))
+    return f"token created via login: {encoded}"
 
 
-def _check_rule(engine: Engine, rule: BindingRule) -> None:
-    """Refuse a rule that could never work."""
+def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> list[bindings.Binding]:
+    """Return the bindings of the rules that select an identity. Any thread may call this."""
+    selected = []
+    for row in rows:
+        rule = from_row(BindingRule, row)
+        try:
+            if parse_selector(rule.selector, method.type)(identity.fields):
+                selected.append(rule)
+        except BadRequest as error:
+            raise LoginError(f"the binding rule {rule.row_id} has an invalid selector") from error
+    return bindings.bind(selected, identity.variables)
+
+
+def _read_method(members: Members, name_in_path: str) -> AuthMethod:
+    """Build an auth method from a body, without its configuration."""
+    with bodies.decoding("AuthMethod"):
+        name = members.text("Name") or name_in_path
+        method = AuthMethod(
+            name,
+            members.text("Type"),
+            bodies.description_of(members),
+            bodies.duration_ns(members, "MaxTokenTTL"),
+            members.text("TokenLocality"),
+            display_name=bodies.limited_text(members, "DisplayName", limits.ACL_DESCRIPTION),
+        )
+    if name_in_path not in ("", name):
+        raise Refusal(400, "Bad request: AuthMethod Name in URL and payload do not match")
+    bodies.check_name("Auth Method", name)
+    if method.token_ttl_ns and method.token_ttl_ns < _TOKEN_TTL_MIN_NS:
+        ttl, least = format_duration(method.token_ttl_ns), format_duration(_TOKEN_TTL_MIN_NS)
+        raise Refusal(500, f"MaxTokenTTL {ttl} cannot be less than {least}")
+    if method.locality not in ("", "local", "global"):
+        problem = "TokenLocality should be one of 'local' or 'global'"
+        raise Refusal(500, f"Invalid Auth Method: {problem}")
+    return method
+
+
+def _check_rule(engine: Engine, rule: BindingRule, level: int) -> None:
+    """Reject a binding rule that could never work, or that needs more than the feature level ``level``."""
     if not rule.method:
         raise Refusal(500, "Invalid Binding Rule: no AuthMethod is set")
     method = find(engine, AuthMethod, rule.method)
     if method is None:
         raise Refusal(500, f"cannot find auth method with name {quote(rule.method)}")
-    if rule.selector:
-        try:
-            parse_filter(rule.selector, selectable(method))
-        except BadRequest as error:
-            raise Refusal(500, f"invalid Binding Rule: Selector is invalid: {error}") from error
-    if rule.bind_type not in _BIND_TYPES:
+    try:
+        parse_selector(rule.selector, method.type)
+    except BadRequest as error:
+        raise Refusal(500, f"invalid Binding Rule: Selector is invalid: {error}") from error
+    if rule.bind_type not in BIND_TYPES:
         raise Refusal(500, f"Invalid Binding Rule: unknown BindType {quote(rule.bind_type)}")
+    if rule.bind_type == "policy" and level < _POLICY_BINDING_LEVEL:
+        raise LevelTooLow(
+            f'BindType "policy" needs kvnode {release_of(_POLICY_BINDING_LEVEL)} on all members '
+            "and a finalized upgrade (kvnode operator upgrade status)"
+        )
     if not rule.bind_name:
         raise Refusal(500, "Invalid Binding Rule: no BindName is set")
-    if rule.bind_type == _TEMPLATED:
-        # Whatever stands in ${…} is judged when somebody logs in.
-        bodies.checked_variable(rule.bind_name, _VARIABLE.sub("x", rule.bind_variable))
-    _check_variables(rule, method)
-
-
-def _check_variables(rule: BindingRule, method: AuthMethod) -> None:
-    known = variables_of(method)
-    for name in _VARIABLE.findall(rule.bind_name + rule.bind_variable):
-        if name not in known:
-            what = "Invalid Binding Rule: invalid BindName"
-            raise Refusal(500, f"{what}: unknown variable accessed: {name}")
+    if rule.bind_variable and rule.bind_type != TEMPLATED:
+        raise Refusal(500, f"Invalid Binding Rule: BindVars needs the BindType {TEMPLATED}")
+    try:
+        bindings.check_rule(rule, config_of(method))
+    except ValueError as error:
+        raise Refusal(500, f"Invalid Binding Rule: invalid BindName: {error}") from error
+    except LoginError as error:
+        raise Refusal(500, str(error)) from error

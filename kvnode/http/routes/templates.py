@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from hashlib import sha256
 from typing import Any, Final
 
-from kvnode.acl.documents import Policy
-from kvnode.acl.templates import NAME, TEMPLATES
+from kvnode.acl.templates import TEMPLATES
 from kvnode.go_text import quote
 from kvnode.http.acl import bodies
-from kvnode.http.acl.shown import policy_json
+from kvnode.http.acl.shown import policy_json, synthetic_policy
 from kvnode.http.messages import Refusal, Response, json_answer
 from kvnode.http.needs import ACL_READ
 from kvnode.http.operations import Request
@@ -66,9 +64,4 @@ def _preview(request: Request) -> Response:
         name = bodies.checked_variable(template, members.text("Name"))
     except ValueError as error:
         raise bodies.failed("TemplatedPolicyVariables", error) from error
-    rules = TEMPLATES[template].text.replace(NAME, name)
-    made_id = sha256(rules.encode()).hexdigest()[:32]
-    description = f"synthetic policy generated from templated policy: {template}"
-    return json_answer(
-        policy_json(Policy(made_id, f"synthetic-policy-{made_id}", description, rules))
-    )
+    return json_answer(policy_json(synthetic_policy(template, name)))

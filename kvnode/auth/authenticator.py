@@ -1,0 +1,116 @@
+"""Verifies bearer tokens with any auth method, and limits the work that logins cause."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, TypeVar
+
+from kvnode.acl.documents import AuthMethod
+from kvnode.auth import jwts, token_review
+from kvnode.auth.fetch import FetchError
+from kvnode.auth.identity import Identity, LoginError
+from kvnode.auth.key_sets import KeySet, KeySets
+from kvnode.auth.method_config import JwtConfig, MethodConfig, load_config
+from kvnode.errors import Overloaded
+from kvnode.go_text import quote
+
+T = TypeVar("T")
+
+_REVIEWS_MAX: Final = 32
+"""Concurrent requests to Kubernetes API servers."""
+_QUEUE_TIMEOUT_S: Final = 15.0
+
+
+class LoginQueue:
+    """Admits a fixed number of logins to one step. The HTTP server limits how many can wait."""
+
+    def __init__(self, concurrency: int) -> None:
+        self._slots = asyncio.Semaphore(concurrency)
+
+    @asynccontextmanager
+    async def slot(self) -> AsyncIterator[None]:
+        """Hold a slot for the duration of the block.
+
+        Raises:
+            Overloaded: No slot became free in time.
+        """
+        try:
+            async with asyncio.timeout(_QUEUE_TIMEOUT_S):
+                await self._slots.acquire()
+        except TimeoutError:
+            raise Overloaded("too many logins are waiting") from None
+        try:
+            yield
+        finally:
+            self._slots.release()
+
+
+class Authenticator:
+    """The state that the logins of one node share."""
+
+    def __init__(self) -> None:
+        self._key_sets = KeySets()
+        self._reviews = LoginQueue(_REVIEWS_MAX)
+        self._thread = LoginQueue(1)
+
+    async def identify(self, method: AuthMethod, bearer: str) -> Identity:
+        """Verify a bearer token.
+
+        Raises:
+            LoginError: The token is not valid, or it could not be verified.
+            PermissionDenied: The Kubernetes API server rejected the token.
+            Overloaded: Too many logins are waiting.
+        """
+        config = await self.compute(partial(config_of, method))
+        try:
+            if isinstance(config, JwtConfig):
+                return await self._verify_jwt(config, bearer)
+            if not bearer:
+                raise LoginError("missing service account token")
+            async with self._reviews.slot():
+                return await token_review.review(config, bearer)
+        except FetchError as error:
+            name = quote(method.row_id)
+            raise LoginError(
+                f"the auth method {name} cannot query its provider: {error}"
+            ) from error
+
+    async def compute(self, job: Callable[[], T]) -> T:
+        """Run the CPU-bound part of a login in a thread, one job at a time."""
+        async with self._thread.slot():
+            running = asyncio.get_running_loop().run_in_executor(None, job)
+            try:
+                return await asyncio.shield(running)
+            except asyncio.CancelledError:
+                # Keep the slot until the thread is done, or clients that disconnect could fill the pool.
+                await asyncio.gather(running, return_exceptions=True)
+                raise
+
+    async def _verify_jwt(self, config: JwtConfig, bearer: str) -> Identity:
+        if not bearer:
+            raise LoginError("missing jwt")
+        source = config.keys
+        keys = source if isinstance(source, KeySet) else await self._key_sets.find(source)
+        identity = await self.compute(partial(jwts.verify, config, keys, bearer))
+        if identity is None and not isinstance(source, KeySet):
+            newer = await self._key_sets.find(source, refresh=True)
+            if newer is not keys:
+                identity = await self.compute(partial(jwts.verify, config, newer, bearer))
+        if identity is None:
+            raise LoginError("no known key successfully validated the token signature")
+        return identity
+
+
+def config_of(method: AuthMethod) -> MethodConfig:
+    """Return the parsed configuration of a stored method.
+
+    Raises:
+        LoginError: The configuration cannot work. A restore may have stored it.
+    """
+    try:
+        return load_config(method.type, method.config)
+    except ValueError as error:
+        raise LoginError(f"the auth method {quote(method.row_id)} is invalid: {error}") from error

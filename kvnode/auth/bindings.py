@@ -1,0 +1,105 @@
+"""Computes what binding rules give to an identity."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from kvnode.acl.directory import NameIndex
+from kvnode.acl.documents import BIND_TYPES, TEMPLATED, BindingRule, Grants, Policy, Role
+from kvnode.acl.templates import is_identity_name, template_variable
+from kvnode.auth.identity import LoginError
+from kvnode.auth.method_config import JwtConfig, MethodConfig
+from kvnode.auth.token_review import ACCOUNT_FIELDS
+from kvnode.go_text import quote
+from kvnode.store.engine import Source
+
+_VARIABLE: Final = re.compile(r"\$\{([^{}]*)\}")
+_is_link_name: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}").fullmatch
+
+
+class Binding(NamedTuple):
+    """The result of one binding rule."""
+
+    bind_type: str
+    name: str
+    """The name of the role, policy, service, node or template."""
+    variable: str = ""
+    """The name that a templated policy is for."""
+
+
+def check_rule(rule: BindingRule, config: MethodConfig) -> None:
+    """Check that a rule can produce a valid name.
+
+    Raises:
+        ValueError: It uses an unknown variable, or is invalid whatever its variables contain.
+    """
+    if isinstance(config, JwtConfig):
+        names = [f"value.{name}" for name in config.claim_mappings.values()]
+    else:
+        names = [f"serviceaccount.{name}" for name in ACCOUNT_FIELDS]
+    _bind(rule, dict.fromkeys(names, "x"))
+
+
+def bind(rules: Iterable[BindingRule], variables: Mapping[str, str]) -> list[Binding]:
+    """Compute the bindings of the rules that selected an identity, without duplicates.
+
+    A rule of an unknown type is skipped, as in Consul.
+
+    Raises:
+        LoginError: A name is invalid. The rule is not skipped, because its role might contain a deny.
+    """
+    try:
+        bindings = [_bind(rule, variables) for rule in rules if rule.bind_type in BIND_TYPES]
+    except ValueError as error:
+        raise LoginError(str(error)) from error
+    return list(dict.fromkeys(bindings))
+
+
+def resolve(
+    source: Source, bindings: list[Binding], datacenter: str
+) -> tuple[Grants, tuple[str, ...]]:
+    """Return the grants and role IDs of a new token. Unknown roles and policies are left out."""
+
+    def of_type(bind_type: str) -> list[Binding]:
+        return [binding for binding in bindings if binding.bind_type == bind_type]
+
+    def ids(bind_type: str, names: NameIndex) -> tuple[str, ...]:
+        found = {
+            names.find(each.name) or names.find_any_case(each.name) for each in of_type(bind_type)
+        }
+        return tuple(sorted(found - {""}))
+
+    grants = Grants(
+        ids("policy", NameIndex(source, Policy)),
+        tuple([(each.name,) for each in of_type("service")]),
+        tuple([(each.name, datacenter) for each in of_type("node")]),
+        tuple([(each.name, each.variable) for each in of_type(TEMPLATED)]),
+    )
+    return grants, ids("role", NameIndex(source, Role))
+
+
+def _bind(rule: BindingRule, variables: Mapping[str, str]) -> Binding:
+    """Compute one binding. As in Consul, the case of a variable's value does not matter."""
+    if rule.bind_type == TEMPLATED:
+        variable = _interpolate(rule.bind_variable, variables, lower=True)
+        return Binding(TEMPLATED, rule.bind_name, template_variable(rule.bind_name, variable))
+    is_link = rule.bind_type in ("role", "policy")
+    name = _interpolate(rule.bind_name, variables, lower=not is_link)
+    if not (_is_link_name(name) if is_link else is_identity_name(name)):
+        problem = f"computed {quote(rule.bind_type)} bind name for bind target is invalid"
+        raise ValueError(f"{problem}: {quote(name[:300])}")
+    return Binding(rule.bind_type, name)
+
+
+def _interpolate(template: str, variables: Mapping[str, str], *, lower: bool) -> str:
+    def value_of(match: re.Match[str]) -> str:
+        name = match[1].strip()
+        if name not in variables:
+            raise ValueError(f"unknown variable accessed: {name}")
+        value = variables[name]
+        # Only ASCII is folded: the Kelvin sign, for example, must not become "k".
+        return value.lower() if lower and value.isascii() else value
+
+    return _VARIABLE.sub(value_of, template)

@@ -1,0 +1,19 @@
+"""The result of verifying a bearer token."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+
+class Identity(NamedTuple):
+    """The verified attributes of a client."""
+
+    fields: Mapping[str, Any]
+    """The document that selectors are evaluated on. A claim that is missing or null is absent from it."""
+    variables: Mapping[str, str]
+    """The value of each ``${…}`` in a bind name. A missing claim is the empty string."""
+
+
+class LoginError(Exception):
+    """A login failed. The message is sent to a client that has not been authenticated."""

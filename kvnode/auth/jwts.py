@@ -1,0 +1,146 @@
+"""Verifies a JWT (RFC 7519) and extracts the claims that an auth method maps."""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from kvnode import limits
+from kvnode.auth.identity import Identity, LoginError
+from kvnode.auth.key_sets import KeySet, Source
+from kvnode.auth.method_config import JwtConfig
+from kvnode.go_text import quote
+
+_LONE_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
+_is_array_index: Final = re.compile(r"[0-9]{1,9}").fullmatch
+_MALFORMED: Final = (ValueError, TypeError, OverflowError, RecursionError)
+"""PyJWT lets these escape for values such as ``"exp": Infinity``."""
+
+
+def verify(config: JwtConfig, key_set: KeySet, bearer: str) -> Identity | None:
+    """Return the identity in a token, or None if no key of the set has signed it. Any thread may call this.
+
+    Raises:
+        LoginError: The token is malformed, or its claims are not valid.
+    """
+    import jwt  # slow to import
+
+    for key in _candidate_keys(config, key_set, bearer):
+        if _has_signed(key, bearer, config.algorithms):
+            try:
+                claims = _validated_claims(config, key, bearer)
+                _check_open_ended_validity(config, claims)
+            except (jwt.PyJWTError, *_MALFORMED) as error:
+                raise LoginError(f"error validating claims: {error}") from error
+            if key_set.issuer is not None and claims.get("iss") != key_set.issuer:
+                # Some providers sign the tokens of all their customers with the same keys.
+                raise LoginError("error validating claims: Invalid issuer")
+            return _identity(config, claims)
+    return None
+
+
+def _candidate_keys(config: JwtConfig, key_set: KeySet, bearer: str) -> list[Any]:
+    """Return the keys that the token's ``kid`` does not rule out."""
+    import jwt
+
+    try:
+        wanted = jwt.get_unverified_header(bearer).get("kid")
+    except (jwt.PyJWTError, *_MALFORMED) as error:
+        raise LoginError(f"error parsing token: {str(error)[:200]}") from error
+    keys = [key for key_id, key in key_set.keys if None in (wanted, key_id) or key_id == wanted]
+    if isinstance(config.keys, Source):  # static keys were counted when they were written
+        try:
+            limits.JWT_KEYS.check(len(keys))
+        except limits.LimitError as error:
+            raise LoginError(f"{error}; the token needs a kid that identifies its key") from error
+    return keys
+
+
+def _has_signed(key: Any, bearer: str, algorithms: tuple[str, ...]) -> bool:
+    import jwt
+
+    try:
+        jwt.PyJWS().decode(bearer, key, algorithms=list(algorithms))
+    except (jwt.PyJWTError, *_MALFORMED):  # includes a key of another type than the algorithm's
+        return False
+    return True
+
+
+def _validated_claims(config: JwtConfig, key: Any, bearer: str) -> dict[str, Any]:
+    import jwt
+
+    uses_discovery = isinstance(config.keys, Source) and config.keys.is_issuer
+    return jwt.decode(
+        bearer,
+        key,
+        algorithms=list(config.algorithms),
+        audience=config.audiences or None,
+        issuer=config.issuer or None,
+        leeway=config.clock_skew_s,
+        # As in Consul: with no bound audience, a token that has one is rejected, except with discovery.
+        options={"verify_aud": bool(config.audiences) or not uses_discovery},
+    )
+
+
+def _check_open_ended_validity(config: JwtConfig, claims: Mapping[str, Any]) -> None:
+    """Limit the validity of a token that states only its start or only its end."""
+    start = max(int(claims.get("iat") or 0), int(claims.get("nbf") or 0))
+    end = int(claims.get("exp") or 0)
+    if not (start or end):
+        raise LoginError("no issue time, notbefore, or expiration time encoded in token")
+    now = time.time()
+    if not end and now > start + config.expiration_leeway_s + config.clock_skew_s:
+        raise LoginError("error validating claims: Signature has expired")
+    if not start and now < end - config.not_before_leeway_s - config.clock_skew_s:
+        raise LoginError("error validating claims: The token is not yet valid")
+
+
+def _identity(config: JwtConfig, claims: Mapping[str, Any]) -> Identity:
+    values = {
+        name: _as_string(claim, value)
+        for claim, name, value in _present(claims, config.claim_mappings)
+    }
+    lists = {}
+    for claim, name, value in _present(claims, config.list_claim_mappings):
+        items = value if isinstance(value, list) else [value]
+        lists[name] = [_as_string(claim, item) for item in items if item != ""]
+    variables = {f"value.{name}": values.get(name, "") for name in config.claim_mappings.values()}
+    return Identity({"value": values, "list": lists}, variables)
+
+
+def _present(
+    claims: Mapping[str, Any], mappings: Mapping[str, str]
+) -> Iterator[tuple[str, str, Any]]:
+    """Yield claim, mapped name and value for each mapped claim that exists and is not null."""
+    for claim, name in mappings.items():
+        value = _follow_pointer(claims, claim) if claim.startswith("/") else claims.get(claim)
+        if value is not None:
+            yield claim, name, value
+
+
+def _follow_pointer(value: Any, pointer: str) -> Any:
+    """Resolve a JSON pointer (RFC 6901). Return None if it leads nowhere."""
+    for part in pointer.strip("/").split("/"):
+        if isinstance(value, dict):
+            value = value.get(part.replace("~1", "/").replace("~0", "~"))
+        elif isinstance(value, list) and _is_array_index(part) and int(part) < len(value):
+            value = value[int(part)]
+        else:
+            return None
+    return value
+
+
+def _as_string(claim: str, value: Any) -> str:
+    """Convert a scalar as Consul does, which drops the fraction of a number."""
+    if isinstance(value, str):
+        return _LONE_SURROGATE.sub("\ufffd", value)
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
+        return str(int(value))
+    raise LoginError(
+        f"error converting claim {quote(claim)}: it is not a string, number or boolean"
+    )

@@ -1,0 +1,54 @@
+"""Verifies a Kubernetes service account token with the API server's TokenReview API."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from kvnode.auth.fetch import FetchError, fetch_json
+from kvnode.auth.identity import Identity
+from kvnode.auth.method_config import KubernetesConfig
+from kvnode.errors import PermissionDenied
+
+ACCOUNT_FIELDS: Final = ("namespace", "name", "uid")
+_PATH: Final = "/apis/authentication.k8s.io/v1/tokenreviews"
+_service_account: Final = re.compile(r"system:serviceaccount:([^:]+):([^:]+)").fullmatch
+
+
+async def review(config: KubernetesConfig, bearer: str) -> Identity:
+    """Return the identity of the service account that owns a token.
+
+    Raises:
+        PermissionDenied: The token is not valid, or its owner is not a service account.
+        FetchError: The request failed, or the response is not a TokenReview.
+    """
+    request = {
+        "apiVersion": "authentication.k8s.io/v1",
+        "kind": "TokenReview",
+        "spec": {"token": bearer},
+    }
+    response = await fetch_json(config.url + _PATH, config.ca_pem, request, config.reviewer_token)
+    status = _field(response, "status", dict)
+    user, error = _field(status, "user", dict), _field(status, "error", str)
+    account = _service_account(_field(user, "username", str))
+    if not _field(status, "authenticated", bool) or error or account is None:
+        reason = f": {error[:200]}" if error else ""
+        raise PermissionDenied(lacks=f"a service account's token{reason}")
+    values = (*account.groups(), _field(user, "uid", str))
+    fields = dict(zip(ACCOUNT_FIELDS, values, strict=True))
+    variables = {f"serviceaccount.{name}": value for name, value in fields.items()}
+    return Identity({"serviceaccount": fields}, variables)
+
+
+def _field(document: dict[str, Any], name: str, wanted: type) -> Any:
+    """Return a field of the given type, or that type's empty value if the field is missing."""
+    value = document.get(name)
+    if value is None:
+        return wanted()
+    if isinstance(value, wanted) and (not isinstance(value, str) or _is_encodable(value)):
+        return value
+    raise FetchError(f"the field {name} of the TokenReview is malformed")
+
+
+def _is_encodable(text: str) -> bool:
+    return text.encode("utf-8", "replace").decode() == text

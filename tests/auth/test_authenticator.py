@@ -1,0 +1,150 @@
+"""Logins with providers that are misconfigured, down or broken, and with malformed tokens."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+
+import jwt
+import pytest
+from aiohttp import web
+from structlog.testing import capture_logs
+
+from kvnode import limits
+from kvnode.auth import jwts
+from kvnode.auth.fetch import redacted
+from kvnode.tls.authority import make_ca, make_certificate
+from tests.acl.test_login import CONFIG, JWK, KEY, WITHOUT_KEYS, login, prepare, signed
+from tests.ports import free_ports
+
+REVIEWS = "/apis/authentication.k8s.io/v1/tokenreviews"
+USER = {"username": "system:serviceaccount:shop:web"}
+
+
+@pytest.fixture
+async def tls_issuer(tmp_path):
+    """Serve a JWKS over TLS. Return the port and the certificate of the CA."""
+    ca = make_ca()
+    pair = make_certificate(ca, "issuer", ["127.0.0.1"])
+    (tmp_path / "pem").write_bytes(pair.cert + pair.key)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(tmp_path / "pem")
+
+    async def handle(_):
+        return web.json_response({"keys": [JWK]})
+
+    runner = web.ServerRunner(web.Server(handle))
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context).start()
+    yield runner.addresses[0][1], ca.cert.decode()
+    await runner.cleanup()
+
+
+async def test_certificate_is_verified_however_the_scheme_is_written(ruled, tls_issuer):
+    port, ca = tls_issuer
+    await prepare(ruled, CONFIG)
+    other_ca = make_ca().cert.decode()
+    for scheme, trusted in [
+        ("HTTPS", ""),
+        ("Https", other_ca),
+        (" https", other_ca),
+        ("HTTPS", ca),
+    ]:
+        config = WITHOUT_KEYS | {"JWKSURL": f"{scheme}://127.0.0.1:{port}", "JWKSCACert": trusted}
+        await ruled.make("auth-method/m", Config=config)
+        response = await login(ruled, signed())
+        if trusted == ca:
+            assert response.status == 200
+        else:
+            assert "certificate is not trusted" in response.text
+
+
+async def test_api_server_is_verified_however_its_host_is_written(ruled, tls_issuer):
+    config = {"CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine"}
+    for scheme in ("HTTPS://", ""):
+        config["Host"] = f"{scheme}127.0.0.1:{tls_issuer[0]}"
+        await ruled.make("auth-method", Name="m", Type="kubernetes", Config=config)
+        assert "certificate is not trusted" in (await login(ruled, "pod")).text
+
+
+async def test_credentials_in_a_url_reach_only_tokens_that_may_write_acls(ruled, serve):
+    url, _ = await serve({"/broken": []})
+    reader = (await ruled.token('acl = "read"'))["SecretID"]
+    for host in (url.removeprefix("http://"), f"127.0.0.1:{free_ports(1)[0]}"):
+        config = WITHOUT_KEYS | {"JWKSURL": f"http://user:hunter2@{host}/broken?key=hunter2"}
+        await ruled.make("auth-method", Name="m", Type="jwt", Config=config)
+        with capture_logs() as logged:
+            response = await login(ruled, signed())
+        assert (response.status, "127.0.0.1" in response.text) == (500, False)
+        assert f"http://<hidden>@{host}/broken?<hidden>" in str(logged)
+        assert "access_refused" in str(logged)
+        shown = await ruled.ask("GET", "/v1/acl/auth-method/m", secret=reader)
+        assert shown.status == 200
+        assert "hunter2" not in response.text + str(logged) + shown.text
+        assert (await ruled.ask("GET", "/v1/acl/auth-method/m")).json["Config"] == config
+
+
+@pytest.mark.parametrize(
+    "url", ["u:secret@h", "http://u:se/cr?et@h", "http://h?u=a@b&k=secret", "http://u:s@secret@h"]
+)
+def test_malformed_url_is_redacted_too(url):
+    assert "se" not in redacted(url)
+    assert "et" not in redacted(url)
+
+
+async def test_malformed_token_review_fails_the_login_with_a_reason(ruled, serve):
+    documents = {}
+    url, _ = await serve(documents)
+    config = {"Host": url, "CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine\n"}
+    await prepare(ruled, config, "", "team-red", Type="kubernetes")
+    for status in [
+        "yes",
+        {"authenticated": "false", "user": USER},
+        {"authenticated": True, "user": ["x"]},
+        {"authenticated": True, "user": {"username": 1}},
+        {"authenticated": True, "user": USER | {"uid": {"a": 1}}},
+        {"authenticated": True, "user": USER | {"uid": "\ud800"}},
+    ]:
+        documents[REVIEWS] = {"status": status}
+        response = await login(ruled, "pod")
+        assert (response.status, "TokenReview is malformed" in response.text) == (500, True)
+    for status, expected in [(None, 403), ({"authenticated": True, "user": USER}, 200)]:
+        documents[REVIEWS] = {"status": status}
+        assert (await login(ruled, "pod")).status == expected
+
+
+async def test_malformed_jwt_fails_the_login_with_a_reason(ruled):
+    await prepare(ruled, CONFIG, selector="value.team matches red")
+    nested = jwt.utils.base64url_encode(b'{"a":' + b"[" * 20_000).decode()
+    for bearer in [
+        *("a.b.c", "\ud800", f"{nested}.e30.e30", "eyJhbGciOlsxXX0.e30.e30"),
+        *(signed(exp=float("inf")), signed(exp=10**400, iat=None, nbf=None), signed(iat=[1])),
+        *(signed(team=float("nan")), signed(team="red\ud800"), signed(groups=[None])),
+    ]:
+        response = await login(ruled, bearer)
+        assert response.status in (400, 500)
+        assert "internal error" not in response.text, bearer[:80]
+
+
+async def test_jwt_without_a_kid_is_not_tried_against_every_key(ruled, serve, monkeypatch):
+    keys = [JWK | {"kid": str(number)} for number in range(limits.JWT_KEYS.maximum + 1)]
+    url, _ = await serve({"/": {"keys": keys}})
+    await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": url})
+    monkeypatch.delattr(jwts, "_has_signed")
+    assert "needs a kid" in (await login(ruled, jwt.encode({}, KEY, "ES256"))).text
+
+
+async def test_concurrent_logins_propose_one_entry_each(ruled):
+    await prepare(ruled, CONFIG)
+    body = json.dumps({"AuthMethod": "m", "BearerToken": signed()}).encode()
+
+    async def log_in() -> bytes:
+        reader, writer = await ruled.node.connect()
+        head = b"POST /v1/acl/login HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
+        writer.write(head + body)
+        return await reader.readline()
+
+    before = len(ruled.node.replica.commands)
+    assert set(await asyncio.gather(*[log_in() for _ in range(20)])) == {b"HTTP/1.1 200 OK\r\n"}
+    assert len(ruled.node.replica.commands) - before == 20

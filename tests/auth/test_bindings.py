@@ -1,0 +1,174 @@
+"""Selectors and bind names. The same tables run against kvnode and against a real Consul."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import uuid
+
+import jwt
+import pytest
+
+from kvnode.acl.documents import BindingRule, put
+from kvnode.store.acl import AclWrite
+from kvnode.store.control import RaiseLevel
+from tests.acl.conftest import MANAGEMENT
+from tests.acl.test_login import CONFIG, KEY, login, signed
+from tests.conformance.conftest import consul
+
+__all__ = ["consul"]
+
+MAPPED = CONFIG | {"ClaimMappings": {"x": "x"}, "ListClaimMappings": {"l": "l"}}
+CLAIMS = {
+    "absent": {},
+    "null": {"x": None, "l": None},
+    "empty": {"x": "", "l": []},
+    "a": {"x": "a", "l": ["a"]},
+    "b": {"x": "b", "l": [""]},
+    "scalar": {"x": 1.5, "l": "a"},
+}
+SELECTED = {
+    '"x" in value': "empty a b scalar",
+    '"x" not in value': "absent null",
+    'value.x == ""': "empty",
+    "value.x == a": "a",
+    "value.x != a": "absent null empty b scalar",
+    'value.x != "!= "': "absent null empty a b scalar",
+    'not value.x != ""': "empty",
+    "value.x == 1": "scalar",
+    "a in value.x": "a",
+    '"" in value.x': "empty a b scalar",
+    "value.x not matches a": "absent null empty b scalar",
+    "value is empty": "absent null",
+    "l in list": "empty a b scalar",
+    "list.l is empty": "absent null empty b",
+    "a in list.l": "a scalar",
+    "a not in list.l": "absent null empty b",
+    '"" in list.l': "",
+}
+STRICTER_THAN_CONSUL = {'value.x != ""': "a b scalar", 'value.x matches "^a$"': "a"}
+"""Consul also selects a token without the claim."""
+BIND_NAMES = [
+    ("service", "${value.x}", "Web", "web"),
+    ("service", "s${ value.x }", None, "s"),
+    ("service", "${value.x}", None, 500),
+    ("service", "${value.x}", ["a"], 500),
+    ("node", "${value.x}", "a b", 500),
+    ("role", "team-${value.x}", "RED", "team-red"),
+    ("role", "Team-${value.x}", "red", "team-red"),
+    ("role", "team-${value.x}", "blue", 403),
+    ("role", "team-${value.x}", "r d", 500),
+]
+
+
+@pytest.fixture
+def consul_settings():
+    return {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": MANAGEMENT}}}
+
+
+def bearer(claims: dict) -> str:
+    """Sign claims without dropping those that are null."""
+    usual = jwt.decode(signed(), options={"verify_signature": False})
+    return jwt.encode(usual | claims, KEY, "ES256")
+
+
+async def log_in_with_rule(wire, claims: list[dict], **rule):
+    """Create a method with one rule, and return the response to a login with each set of claims."""
+
+    async def put_json(path, body):
+        headers = {"X-Consul-Token": MANAGEMENT}
+        response = await wire("PUT", f"/v1/acl/{path}", json.dumps(body).encode(), headers=headers)
+        assert response.status == 200, response.body
+
+    name = uuid.uuid4().hex
+    await put_json("auth-method", {"Name": name, "Type": "jwt", "Config": MAPPED})
+    await put_json("binding-rule", {"AuthMethod": name, **rule})
+    bodies = [{"AuthMethod": name, "BearerToken": bearer(each)} for each in claims]
+    return [await wire("POST", "/v1/acl/login", json.dumps(body).encode()) for body in bodies]
+
+
+async def selected(wire, selector: str) -> str:
+    rule = {"BindType": "service", "BindName": "s", "Selector": selector}
+    responses = await log_in_with_rule(wire, list(CLAIMS.values()), **rule)
+    assert {response.status for response in responses} <= {200, 403}
+    return " ".join(name for name, got in zip(CLAIMS, responses, strict=True) if got.status == 200)
+
+
+async def check_tables(wire) -> None:
+    assert {selector: await selected(wire, selector) for selector in SELECTED} == SELECTED
+    await wire(
+        "PUT", "/v1/acl/role", b'{"Name":"team-red"}', headers={"X-Consul-Token": MANAGEMENT}
+    )
+    for kind, name, claim, expected in BIND_NAMES:
+        (response,) = await log_in_with_rule(wire, [{"x": claim}], BindType=kind, BindName=name)
+        if isinstance(expected, int):
+            assert response.status == expected, (name, claim)
+        else:
+            (link,) = response.json.get("Roles") or response.json["ServiceIdentities"]
+            assert expected in link.values()
+
+
+async def test_selectors_and_bind_names(ruled):
+    await check_tables(ruled.node.wire)
+    for selector, expected in STRICTER_THAN_CONSUL.items():
+        assert await selected(ruled.node.wire, selector) == expected
+
+
+@pytest.mark.chaos
+async def test_consul_agrees_with_the_tables(consul):
+    async with asyncio.timeout(30):
+        headers = {"X-Consul-Token": MANAGEMENT}
+        while (await consul("PUT", "/v1/acl/token", b"{}", headers=headers)).status != 200:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+    await check_tables(consul)
+    for selector, expected in STRICTER_THAN_CONSUL.items():
+        assert await selected(consul, selector) == f"absent null {expected}"
+    await consul.close()
+
+
+async def test_standard_binding_rules_of_nomad(ruled):
+    names = ("nomad_namespace", "nomad_job_id", "nomad_task", "nomad_service")
+    config = CONFIG | {"ClaimMappings": {name: name for name in names}}
+    await ruled.make("auth-method", Name="m", Type="jwt", Config=config, TokenLocality="local")
+    await ruled.make("role", Name="nomad-default-tasks")
+    for selector, kind, name in (
+        ('"nomad_service" in value', "service", "${value.nomad_service}"),
+        ('"nomad_service" not in value', "role", "nomad-${value.nomad_namespace}-tasks"),
+    ):
+        await ruled.make(
+            "binding-rule", AuthMethod="m", Selector=selector, BindType=kind, BindName=name
+        )
+    task = (await login(ruled, signed(nomad_namespace="default", nomad_task="t"))).json
+    assert [role["Name"] for role in task["Roles"]] == ["nomad-default-tasks"]
+    assert "ServiceIdentities" not in task
+    service = (await login(ruled, signed(nomad_namespace="default", nomad_service="web"))).json
+    assert service["ServiceIdentities"] == [{"ServiceName": "web"}]
+    assert "Roles" not in service
+
+
+def apply(ruled, command) -> None:
+    replica = ruled.node.replica
+    replica.store.apply_batch([(replica.next_index, command)])
+    replica.next_index += 1
+
+
+async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(ruled):
+    config = CONFIG | {"ClaimMappings": {"/a~1b/1": "x"}}
+    await ruled.make("auth-method", Name="m", Type="jwt", Config=config, TokenLocality="global")
+    await ruled.make("policy", Name="shop", Rules='key_prefix "" { policy = "write" }')
+    rule = {"AuthMethod": "m", "BindType": "policy", "BindName": "${value.x}"}
+    early = await ruled.ask("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
+    assert (early.status, "0.3.0" in early.text) == (400, True)
+    apply(ruled, RaiseLevel(2))
+    await ruled.make("binding-rule", **rule)
+    token = (await login(ruled, signed(**{"a/b": ["bank", "shop"]}))).json
+    assert token["Local"] is False
+    assert (await ruled.ask("PUT", "/v1/kv/a", b"1", token["SecretID"])).status == 200
+
+
+async def test_stored_rule_of_an_unknown_type_is_skipped(ruled):
+    await ruled.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    apply(ruled, AclWrite(2**40, (put(BindingRule("r", "m", "future", "x")),)))
+    assert (await login(ruled, signed())).status == 403
+    await ruled.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
+    assert (await login(ruled, signed())).status == 200
