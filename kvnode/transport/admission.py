@@ -87,6 +87,8 @@ def _judge_own_id(ours: Hello, theirs: Hello, lane: Lane) -> tuple[Refusal, str]
 
 def misdirected(ours: Hello, greeting: Greeting) -> tuple[Refusal, str] | None:
     """For a listener: whether the dialler looked for somebody else."""
+    if is_successor(ours.cluster_id, greeting.hello.cluster_id):
+        return None  # ``judge`` rejects it, with a reason that the dialer logs
     if greeting.expected and greeting.expected != ours.node_id:
         return Refusal.IDENTITY, f"node {ours.node_id} lives here, not {greeting.expected}"
     return None

@@ -1,5 +1,6 @@
 """Who may talk to whom."""
 
+from kvnode.cluster_ids import new_successor_id
 from kvnode.ports import Hello
 from kvnode.transport.admission import BOOTS_MAX, Boots, judge, misdirected
 from kvnode.transport.handshake import Greeting, Lane, Refusal
@@ -93,3 +94,12 @@ def test_the_memory_of_boot_numbers_is_bounded():
     for number in range(BOOTS_MAX + 5):
         assert boots.enter(THEIRS._replace(node_id=f"t{number}")) is None
     assert len(boots._seen) == BOOTS_MAX
+
+
+def test_every_node_of_a_recovered_cluster_tells_an_old_node_what_to_do() -> None:
+    ours = OURS._replace(cluster_id=new_successor_id(THEIRS.cluster_id))
+    assert misdirected(ours, Greeting(THEIRS, Lane.FAST, "a lost server")) is None
+    found = judge(ours, THEIRS, lane=Lane.FAST, expected="", removed=False)
+    assert found is not None
+    assert found[0] is Refusal.CLUSTER
+    assert "empty data directory" in found[1]

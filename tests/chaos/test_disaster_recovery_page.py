@@ -1,0 +1,202 @@
+"""docs/disaster-recovery.md, followed as typed on three servers and an agent with TLS and ACLs.
+
+Each machine is a directory. ``systemctl`` starts and stops that machine's node, and ``sudo`` is left out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from tests.chaos.processes import Cluster, Node, running
+from tests.cli.examples import Ended, run_example
+from tests.ports import free_ports
+
+pytestmark = pytest.mark.slow
+
+PAGE: Final = (Path(__file__).parents[2] / "docs" / "disaster-recovery.md").read_text()
+MANAGEMENT: Final = "00000000-0000-4000-8000-00000000000a"
+_COMMAND: Final = re.compile(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ |```).*\n)*)", re.MULTILINE)
+"""The machine, the command, and the output that the page shows."""
+
+
+def steps(heading: str) -> list[tuple[str, str, str]]:
+    return _COMMAND.findall(PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0])
+
+
+def machines(directory: Path) -> list[Node]:
+    for command in ("kvnode tls ca create", "kvnode tls cert create"):
+        assert run_example(command, {}, directory).code == 0
+    ports = free_ports(8)
+    flags = [
+        *(f"--retry-join=127.0.0.1:{port}" for port in ports[4:7]),
+        f"--tls-ca-file={directory}/ca.crt",
+        f"--tls-cert-file={directory}/tls.crt",
+        f"--tls-key-file={directory}/tls.key",
+        "--acl-enabled",
+        "--acl-default-policy=deny",
+        f"--acl-initial-management={MANAGEMENT}",
+        "--dns-port=-1",
+        "--majority-wait-s=0",
+        "--shutdown-s=0.5",
+        "--discovery-interval-s=0.1",
+    ]
+    return [
+        Node(
+            name,
+            directory / name,
+            ports[number],
+            ports[4 + number],
+            [*flags, "--server=false" if name == "a1" else "--bootstrap-expect=3"],
+            environment={"KVNODE_PEER_SECRET": "a secret for this test"},
+            scheme="https",
+        )
+        for number, name in enumerate(("n1", "n2", "n3", "a1"))
+    ]
+
+
+class Operator:
+    """Types commands, and sends requests as a client."""
+
+    def __init__(self, made: Cluster, directory: Path) -> None:
+        self.made = made
+        self.directory = directory
+        self.nodes = {node.name: node for node in made.nodes}
+        made.session.headers["X-Consul-Token"] = MANAGEMENT
+
+    async def follow(self, commands: list[tuple[str, str, str]]) -> None:
+        assert commands
+        for machine, command, shown in commands:
+            node = self.nodes[machine]
+            if command == "sudo systemctl start kvnode":
+                node.start()
+            elif command == "sudo systemctl stop kvnode":
+                assert await asyncio.to_thread(node.stop) == 0
+            else:
+                if command.startswith("kvnode "):  # the page says to wait for the cluster
+                    await self.complete()
+                ended = await asyncio.to_thread(self.type, node, command, f"{machine}\n")
+                output = ended.stdout + ended.stderr
+                assert ended.code == 0, f"{command}\n{output}"
+                for line in shown.splitlines():
+                    assert re.search(re.sub(r"\b\d+\b", r"\\d+", re.escape(line)), output), output
+
+    def type(self, node: Node, command: str, typed: str) -> Ended:
+        command = re.sub(r"^sudo (-u kvnode /opt/kvnode/bin/)?", "", command)
+        command = command.replace("/var/lib/kvnode", "data")
+        assert re.fullmatch(r"(kvnode|cp|mv) [\w .-]+", command), "it must stay in the directory"
+        environment = {
+            "KVNODE_HTTP_ADDR": node.url,
+            "KVNODE_CACERT": str(self.directory / "ca.crt"),
+            "KVNODE_HTTP_TOKEN": MANAGEMENT,
+        }
+        return run_example(command, environment, node.directory, typed)
+
+    async def complete(self) -> None:
+        """Wait for three voters and the agent, all healthy and in the catalog."""
+
+        async def is_complete() -> bool:
+            health = await self.call("n1", "GET", "/v1/operator/autopilot/health")
+            if not isinstance(health, dict) or not health["Healthy"]:
+                return False
+            servers = health["Servers"]
+            listed = await self.call("n1", "GET", "/v1/catalog/nodes")
+            members = await self.made.members(self.nodes["n1"])
+            return (
+                sum(server["Voter"] for server in servers) == 3
+                and len(members) == 4
+                and {node["ID"] for node in listed} == {member["ID"] for member in members}
+            )
+
+        await self.made.ready()
+        await self.made.until(is_complete, "the cluster is complete")
+
+    async def call(
+        self, name: str, method: str, path: str, body: Any = None, token: str = ""
+    ) -> Any:
+        """Return the response's JSON, or its status if that is not 200."""
+        headers = {"X-Consul-Token": token or MANAGEMENT}
+        url = self.nodes[name].url + path
+        async with self.made.session.request(method, url, json=body, headers=headers) as response:
+            return await response.json() if response.status == 200 else response.status
+
+    async def fencing_token(self, name: str, key: str) -> int:
+        """Acquire a lock and keep it."""
+        session = await self.call(name, "PUT", "/v1/session/create", {"LockDelay": "0s"})
+        assert await self.call(name, "PUT", f"/v1/kv/{key}?acquire={session['ID']}") is True
+        return int((await self.call(name, "GET", f"/v1/kv/{key}"))[0]["ModifyIndex"])
+
+    async def check_data(self, reader: str) -> None:
+        assert (await self.call("a1", "GET", "/v1/kv/app/kept", token=reader))[0]["Value"] == "MQ=="
+        assert await self.call("a1", "PUT", "/v1/kv/app/kept", 2, token=reader) == 403
+        assert await self.call("a1", "GET", "/v1/kv/app/lost") == 404
+        assert list(await self.call("a1", "GET", "/v1/agent/services")) == ["web"]
+        found = await self.call("n1", "GET", "/v1/health/service/web?passing")
+        assert [each["Node"]["Node"] for each in found] == ["a1"]
+
+
+async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -> None:
+    nodes = n1, n2, n3, a1 = machines(tmp_path)
+    async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as made:
+        operator = Operator(made, tmp_path)
+        call = operator.call
+        await operator.complete()
+        policy = {"Name": "read", "Rules": 'key_prefix "app/" { policy = "read" }'}
+        await call("n1", "PUT", "/v1/acl/policy", policy)
+        token = await call("n1", "PUT", "/v1/acl/token", {"Policies": [{"Name": "read"}]})
+        await call("n1", "PUT", "/v1/kv/app/kept", 1)
+        async with made.session.put(f"{a1.url}/v1/agent/service/register", json={"Name": "web"}):
+            await operator.fencing_token("n1", "lock")
+
+        # The majority goes on without n1, and is then lost. Later, n3 turns up again with its data.
+        n1.kill()
+        for number in range(20):
+            await made.write(n2, "app/lost", str(number))
+        lost_token = await operator.fencing_token("n2", "other-lock")
+        n2.kill()
+        n3.kill()
+        n2.wipe()
+        old_data = n3.data.rename(tmp_path / "n3-old")
+        n1.start()
+        await made.until(lambda: made.status(n1), "n1 runs")
+
+        await operator.follow(steps("Recover from a survivor"))
+        await operator.check_data(token["SecretID"])
+        assert a1.events("cluster_replaced")
+        assert not n1.events("other_cluster_found"), "the survivor must not be told to start again"
+        assert await operator.fencing_token("a1", "lock") > lost_token
+
+        n3.kill()
+        n3.wipe()
+        old_data.rename(n3.data)
+        n3.start()
+        assert n3.process is not None
+        assert await asyncio.to_thread(n3.process.wait, 60) == 1
+        assert n3.events("node_must_stop")[-1]["reason"] == "ClusterReplaced"
+        assert (n3.data / "raft").exists()
+        n3.wipe()
+        n3.start()
+
+        # All servers are lost, some writes after the backup.
+        save, *restore = steps("Restore a backup")
+        await operator.follow([save])
+        for number in range(20):
+            await made.write(n1, "app/lost", str(number))
+        lost_token = await operator.fencing_token("n1", "other-lock")
+        for node in (n1, n2, n3):
+            node.kill()
+            node.wipe()
+
+        async def agent_explains() -> bool:
+            return bool(a1.events("other_cluster_found"))
+
+        await operator.follow(restore[:3])
+        await made.until(agent_explains, "the agent says why it does not join")
+        await operator.follow(restore[3:])
+        await operator.check_data(token["SecretID"])
+        assert await operator.fencing_token("a1", "other-lock") > lost_token
