@@ -119,6 +119,9 @@ tls:
 peerSecret:
   # -- Whether a Job makes one at the first install. Kept at upgrades and at uninstall.
   generate: false
+  # -- Whether a new install with `acl.enabled` gets a generated secret even without `generate`. An existing release is not
+  # given one, because its old and new pods would reject each other (docs/kubernetes.md).
+  withAcl: true
   # -- Secret to use instead.
   existingSecret: ""
   # -- Key in the Secret. Its value may have several lines: the first is shown, all are accepted, so that it can be changed

@@ -130,16 +130,15 @@ class AclGaps(Collector):
             await asyncio.sleep(POLL_S)
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the two gauges, or nothing on a node without ACLs."""
-        if self._config.acl_enabled:
-            gaps = self.find()
-            yield GaugeMetricFamily(
-                "kvnode_acl_peer_port_unprotected",
-                "1 if ACLs are enabled and the peer port requires neither a secret nor TLS.",
-                value=gaps.is_port_open,
-            )
-            yield GaugeMetricFamily(
-                "kvnode_acl_weaker_members",
-                "Members whose ACL settings are weaker than this node's.",
-                value=len(gaps.weaker),
-            )
+        """Yield the two gauges. Both are 0 on a node without ACLs."""
+        gaps = self.find()
+        yield GaugeMetricFamily(
+            "kvnode_acl_peer_port_unprotected",
+            "1 if ACLs are enabled and the peer port requires neither a secret nor TLS.",
+            value=gaps.is_port_open,
+        )
+        yield GaugeMetricFamily(
+            "kvnode_acl_weaker_members",
+            "Members whose ACL settings are weaker than this node's.",
+            value=len(gaps.weaker),
+        )

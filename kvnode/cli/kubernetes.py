@@ -49,6 +49,13 @@ def ensure_secrets(
         str, typer.Option("--peer-secret", help="Secret for what peers prove; empty: none.")
     ] = "",
     peer_secret_key: Annotated[str, typer.Option("--peer-secret-key", help="Its key.")] = "secret",
+    statefulset: Annotated[
+        str,
+        typer.Option(
+            "--statefulset",
+            help="If this StatefulSet exists, a new peer secret still accepts peers without a secret.",
+        ),
+    ] = "",
     token_secret: Annotated[
         str, typer.Option("--token-secret", help="Secret for access tokens; empty: none.")
     ] = "",
@@ -75,13 +82,17 @@ def ensure_secrets(
     )  # cryptography is slow to load
 
     config = Config(
-        kubernetes_api=api, kubernetes_namespace=namespace, kubernetes_credentials=folder
+        kubernetes_api=api,
+        kubernetes_namespace=namespace,
+        kubernetes_credentials=folder,
+        kubernetes_statefulset=statefulset,
     )
     if not (tls_secret or peer_secret or token_secret):
         fail("give --tls-secret, --peer-secret or --token-secret", code=2)
     if token_secret and not token_key:
         fail("--token-secret needs a --token-key", code=2)
     request = CertificateRequest(tls_secret, f"{tls_secret}-ca", tls_name or (), tls_days)
+    is_running = bool(statefulset) and asyncio.run(ApiServer(config).find_scale()) is not None
     secrets = Secrets(ApiServer(config))
     done = asyncio.run(
         _ensure(
@@ -89,6 +100,7 @@ def ensure_secrets(
             request if tls_secret else None,
             (peer_secret, peer_secret_key),
             (token_secret, token_key or []),
+            is_running=is_running,
         )
     )
     if output is Output.json:
@@ -100,11 +112,13 @@ async def _ensure(
     request: CertificateRequest | None,
     peers: tuple[str, str],
     tokens: tuple[str, list[str]],
+    *,
+    is_running: bool,
 ) -> list[str]:
-    """Say what was done with each, at once, and return it."""
+    """Create the Secrets. Print each result immediately, and return all of them."""
     done: list[str] = []
     if peers[0]:
-        done.append(await secrets.ensure_peer_secret(*peers))
+        done.append(await secrets.ensure_peer_secret(*peers, is_optional=is_running))
         say(done[-1])
     if tokens[0]:
         done.append(await secrets.ensure_tokens(*tokens))

@@ -41,13 +41,19 @@ class Secrets:
         """Make no call yet."""
         self._api = api
 
-    async def ensure_peer_secret(self, name: str, key: str) -> str:
-        """Make the secret that peers share, if it does not exist.
+    async def ensure_peer_secret(self, name: str, key: str, *, is_optional: bool = False) -> str:
+        """Create the secret that peers share, if it does not exist.
+
+        With ``is_optional``, a new secret starts with the line ``allow-none``. Pods that use it still connect
+        to pods without a secret, which a rolling restart requires.
 
         Raises:
             ApiServerFailed: Also when the Secret exists without this key, and so belongs to something else.
         """
-        found = await self._ensure(name, "Opaque", {key: authority.make_secret().encode()})
+        lines = ("allow-none\n" if is_optional else "") + authority.make_secret()
+        found = await self._ensure(name, "Opaque", {key: lines.encode()})
+        if not found and is_optional:
+            return f"Secret {name}: made with allow-none, because pods already run without a secret"
         if not found:
             return f"Secret {name}: made"
         if not found.get(key):

@@ -21,7 +21,6 @@ NOT_RUN: Final = {
     "kubectl ": "needs Kubernetes; tests/k8s",
     "--cacert ca.crt": "needs Kubernetes; tests/k8s",
     "s3://": "needs a cloud; tests/cli/test_object_store.py",
-    "survivor.snap": "rescues a cluster in Kubernetes",
     "consul ": "needs access rules; tests/acl",
     "/v1/acl/": "needs access rules; tests/acl",
     "kvnode agent ": "runs until it is ended, and looks for others; tests/cli/test_agent_process.py",

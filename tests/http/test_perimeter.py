@@ -93,6 +93,16 @@ async def test_only_listed_networks_may_write(start: Start, fast_path: bool) -> 
     assert not dual_stack.restricts_keys("::ffff:10.0.0.1")
 
 
+async def test_dns_uses_its_own_token(start: Start, fast_path: bool) -> None:
+    acl = {"acl_enabled": True, "acl_default_policy": "deny", "acl_initial_management": "root"}
+    node = await start(
+        fast_path=fast_path, acl_default_token="root", acl_dns_token="anonymous", **acl
+    )
+    await node.wire("PUT", "/v1/catalog/register", '{"Node": "db", "Address": "10.0.0.1"}')
+    assert (await node.wire("GET", "/v1/catalog/node/db")).json
+    assert node.server.public_store().registry().node("db") is None
+
+
 async def test_configured_headers_are_on_every_response(start: Start, fast_path: bool) -> None:
     headers = ("x-team:old", "X-Team:a:b")
     wire = (await start(fast_path=fast_path, http_response_headers=headers)).wire

@@ -19,6 +19,8 @@ VALUES: dict[str, Any] = {
 }
 PLACE = "/apis/apps/v1/namespaces/default/statefulsets"
 CLAIMS = "/api/v1/namespaces/default/persistentvolumeclaims"
+CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
+ACL: dict[str, Any] = {"acl": {"enabled": True}}
 
 
 def owned(name: str) -> dict[str, Any]:
@@ -49,6 +51,12 @@ def claim(name: str, storage_class: str) -> dict[str, Any]:
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": owned(name),
         "spec": {"storageClassName": storage_class},
     }  # fmt: skip
+
+
+def config_map(name: str, annotations: dict[str, str]) -> dict[str, Any]:
+    metadata = owned(name)
+    metadata["annotations"] |= annotations
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
 
 
 def discovery(objects: Sequence[Object]) -> dict[str, Any]:
@@ -103,6 +111,13 @@ def api() -> Iterator[str]:
         f"{PLACE}/kv-kvnode": stateful("kv-kvnode", 5),
         f"{PLACE}/kv-kvnode-read": stateful("kv-kvnode-read", 3),
         f"{PLACE}/2kv-kvnode": stateful("2kv-kvnode", 3),
+        f"{CONFIG_MAPS}/old-kvnode-bootstrap": config_map("old-kvnode-bootstrap", {}),
+        f"{CONFIG_MAPS}/acl-kvnode-bootstrap": config_map(
+            "acl-kvnode-bootstrap",
+            the(render("helm-4", ACL, release="acl"), "ConfigMap", "acl-kvnode-bootstrap")[
+                "metadata"
+            ]["annotations"],
+        ),
         f"{CLAIMS}/kv-kvnode-backup": claim("kv-kvnode-backup", "fast"),
         f"{CLAIMS}/kv-kvnode-data": claim("kv-kvnode-data", "standard"),
     }
@@ -112,8 +127,10 @@ def api() -> Iterator[str]:
         server.shutdown()
 
 
-def upgraded(name: str, api: str, release: str, values: dict[str, Any]) -> list[Object]:
-    command = ["template", release, "--namespace=default", "--dry-run=server"]
+def upgraded(
+    name: str, api: str, release: str, values: dict[str, Any], *flags: str
+) -> list[Object]:
+    command = ["template", release, "--namespace=default", "--dry-run=server", *flags]
     done = helm(name, [*command, "--disable-openapi-validation", "--kube-apiserver", api], values)
     assert done.returncode == 0, done.stderr
     return parsed(done.stdout)
@@ -130,6 +147,29 @@ def test_the_present_number_of_pods_and_the_class_of_claims_stay(name: str, api:
     # Made with the class that is still the global one, other than the voters'.
     backup = the(objects, "PersistentVolumeClaim", "kv-kvnode-backup")
     assert backup["spec"]["storageClassName"] == "fast"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "values", "flags", "has_secret"),
+    [
+        ("new", ACL, (), True),
+        ("new", ACL | {"peerSecret": {"withAcl": False}}, (), False),
+        ("new", ACL | {"extraEnv": [{"name": "KVNODE_PEER_SECRET", "value": "x" * 16}]}, (), False),
+        ("old", ACL, ("--is-upgrade",), False),
+        ("old", ACL, (), False),  # helm diff renders an upgrade as an install
+        ("acl", ACL, ("--is-upgrade",), True),
+        ("acl", {}, ("--is-upgrade",), True),
+    ],
+)
+def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
+    api: str, release: str, values: dict[str, Any], flags: tuple[str, ...], has_secret: bool
+) -> None:
+    objects = upgraded("helm-4", api, release, values, *flags)
+    pod = the(objects, "StatefulSet", f"{release}-kvnode")["spec"]["template"]["spec"]
+    assert ("peer-secret" in [volume["name"] for volume in pod["volumes"]]) is has_secret
+    recorded = the(objects, "ConfigMap", f"{release}-kvnode-bootstrap")["metadata"]
+    assert ("kvnode/peer-secret" in recorded.get("annotations", {})) is has_secret
 
 
 def test_a_claim_that_was_made_without_the_global_class_goes_on_without(api: str) -> None:

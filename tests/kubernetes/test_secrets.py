@@ -18,6 +18,7 @@ from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes import ApiServer
 from kvnode.kubernetes.secrets import CertificateRequest, Secrets
 from kvnode.tls import authority
+from kvnode.transport.secret import parse_secrets
 from tests.k8s import api_server
 
 RIGHTS = [
@@ -49,6 +50,24 @@ async def test_a_peer_secret_is_made_once_and_kept(server: api_server.ApiServer)
     assert server.secret("kv-peers")["secret"] == made
     with pytest.raises(ApiServerFailed, match="has no token"):
         await job.ensure_peer_secret("kv-peers", "token")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_secret_for_running_pods_still_accepts_peers_without_one(
+    server: api_server.ApiServer, is_running: bool
+) -> None:
+    if is_running:
+        server.statefulset("kv", 3)
+    folder = server.account("job", *RIGHTS, ("get", "statefulsets", "kv"))
+    command = [
+        sys.executable, "-m", "kvnode", "kubernetes", "ensure-secrets", "--peer-secret=kv-peers",
+        "--statefulset=kv", f"--kubernetes-api={server.url}", f"--kubernetes-credentials={folder}",
+    ]  # fmt: skip
+    await asyncio.to_thread(subprocess.run, command, capture_output=True, check=True)
+    parsed = parse_secrets(server.secret("kv-peers")["secret"].decode(), "test")
+    assert len(parsed.accepted) == 1
+    assert (parsed.none_accepted, parsed.proving is None) == (is_running, is_running)
 
 
 async def test_tokens_are_made_once_and_missing_ones_added(server: api_server.ApiServer) -> None:

@@ -197,6 +197,14 @@
   annotations:
     summary: {{`"{{ $labels.pod }} could not use a new {{ $labels.what }}"`}}
     description: The old one stays in force. The log (reload_refused) says what is wrong with the new one.
+- alert: KvnodeAclsBypassable
+  expr: kvnode_acl_peer_port_unprotected{ {{- $pods -}} } > 0 or kvnode_acl_weaker_members{ {{- $pods -}} } > 0
+  for: 1h
+  labels:
+    severity: warning
+  annotations:
+    summary: {{`"the ACLs of {{ $labels.pod }} can be bypassed"`}}
+    description: The peer port requires neither a secret nor TLS, or a member has weaker ACL settings. See the log events peer_port_unprotected and member_acl_weaker.
 - alert: KvnodePeerRefused
   expr: >-
     increase(kvnode_peers_secret_refused_total{ {{- $pods -}} }[15m]) > 0

@@ -407,6 +407,9 @@ Nothing where `settings` say it. */}}
 {{- fail "metrics: serviceMonitor and podMonitor would scrape every pod twice; enable one of them" -}}
 {{- end -}}
 {{- if .Values.tls.enabled -}}
+{{- if and .Values.tls.verifyClients (not .Values.tls.http) -}}
+{{- fail "tls.verifyClients: client certificates require HTTPS; set tls.http=true, or tls.verifyClients=false" -}}
+{{- end -}}
 {{- if and (eq .Values.tls.source "existingSecret") (not .Values.tls.existingSecret) -}}
 {{- fail "tls.existingSecret: name the Secret with tls.crt, tls.key and ca.crt" -}}
 {{- end -}}

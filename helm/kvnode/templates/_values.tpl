@@ -2,6 +2,7 @@
 Every template begins with this. It changes .Values, which all of them share:
 - What is missing gets its default: an empty key (`podAnnotations:`) deletes it, and `--reuse-values` brings an older chart's.
 - `global` and `openshift` are put where the templates look.
+- `peerSecret.generate` is turned on for a new install with ACLs.
 - A pull Secret or a host that is only a name becomes a map.
 */}}
 {{- define "kvnode.values" -}}
@@ -15,6 +16,7 @@ Every template begins with this. It changes .Values, which all of them share:
 {{- $old := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) | trunc 52 | trimSuffix "-" -}}
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $old }}{{ $_ := set .Values "fullnameOverride" $old }}{{ end -}}
 {{- end -}}
+{{- include "kvnode.settlePeerSecret" . -}}
 {{- $global := .Values.global -}}
 {{- $image := .Values.image -}}
 {{- if or $scaled $global.storageClass -}}
@@ -45,6 +47,31 @@ Every template begins with this. It changes .Values, which all of them share:
 {{- $_ := set .Values.networkPolicy "dnsPorts" (append .Values.networkPolicy.dnsPorts 5353 | uniq) -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/*
+Turn on peerSecret.generate, and set peerSecret.automatic, for a new install with ACLs: without a secret, the peer port bypasses
+them. The bootstrap ConfigMap records the decision for later upgrades; unlike the StatefulSet, it is not deleted to grow volumes.
+Without `lookup` (Argo CD, helm template) every rendering looks like a new install. The Job therefore checks whether the StatefulSet
+exists, and if so creates a secret that still accepts peers without one.
+*/}}
+{{- define "kvnode.settlePeerSecret" -}}
+{{- $secret := .Values.peerSecret -}}
+{{- if and $secret.withAcl (not $secret.generate) (not $secret.existingSecret) -}}
+{{- $present := lookup "v1" "ConfigMap" .Release.Namespace (include "kvnode.named" (list . "bootstrap")) -}}
+{{- $recorded := dig "metadata" "annotations" "kvnode/peer-secret" "" (default dict $present) -}}
+{{- $isNew := and .Release.IsInstall (not $present) (not (include "kvnode.mayHaveOwnPeerSecret" .)) -}}
+{{- if or $recorded (and .Values.acl.enabled $isNew) -}}
+{{- $_ := set $secret "generate" true -}}
+{{- $_ := set $secret "automatic" true -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Not empty if the pods may get a peer secret in another way, which the chart's own would override. */}}
+{{- define "kvnode.mayHaveOwnPeerSecret" -}}
+{{- $given := list .Values.settings .Values.extraArgs .Values.extraEnv | toJson -}}
+{{- if or .Values.extraEnvFrom (regexMatch "(?i)peer.secret|encrypt|config.(file|dir)" $given) -}}true{{- end -}}
 {{- end -}}
 
 {{/*

@@ -8,7 +8,8 @@ holds data does not look at it.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.named" (list . "bootstrap"))) | nindent 2 }}
+  {{- $annotations := .Values.peerSecret.automatic | empty | ternary dict (dict "kvnode/peer-secret" "automatic") }}
+  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.named" (list . "bootstrap")) "annotations" $annotations) | nindent 2 }}
 data:
   {{- if and .Values.bootstrap (gt (int .Values.replicas) 0) }}
   {{- range until (int .Values.replicas) }}

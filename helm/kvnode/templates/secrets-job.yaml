@@ -14,7 +14,11 @@ CronJob, and the pods read it without a restart.
 {{- $mend := dict "apiGroups" (list "") "resources" (list "secrets") "resourceNames" $names "verbs" (list "get" "patch") }}
 {{- /* Kubernetes cannot narrow "create" to a name: this right ends with the hook. */}}
 {{- $make := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create") }}
-{{ include "kvnode.jobAccount" (dict "root" . "name" $name "component" "secrets" "hook" "pre-install,pre-upgrade" "rules" (list $make $mend)) }}
+{{- $rules := list $make $mend }}
+{{- if .Values.peerSecret.automatic }}
+{{- $rules = append $rules (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list (include "kvnode.fullname" .)) "verbs" (list "get")) }}
+{{- end }}
+{{ include "kvnode.jobAccount" (dict "root" . "name" $name "component" "secrets" "hook" "pre-install,pre-upgrade" "rules" $rules) }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -27,7 +31,7 @@ spec:
     metadata:
       {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "secrets") | nindent 6 }}
     spec:
-      {{- include "kvnode.secretsPod" (dict "root" . "name" $name "generated" $generated) | nindent 6 }}
+      {{- include "kvnode.secretsPod" (dict "root" . "name" $name "generated" $generated "automatic" .Values.peerSecret.automatic) | nindent 6 }}
 {{- if $generated }}
 ---
 {{- $renewal := include "kvnode.named" (list . "renewal" "CronJob") }}
@@ -70,9 +74,13 @@ containers:
       - {{ printf "--tls-name=%s" . | quote }}
       {{- end }}
       {{- end }}
-      {{- if and .root.Values.peerSecret.generate (not .root.Values.peerSecret.existingSecret) }}
+      {{- /* The renewal may not read the StatefulSet, so it leaves an automatic secret to the hook. */}}
+      {{- if and .root.Values.peerSecret.generate (not .root.Values.peerSecret.existingSecret) (or .automatic (not .root.Values.peerSecret.automatic)) }}
       - --peer-secret={{ include "kvnode.peerSecretName" .root }}
       - --peer-secret-key={{ .root.Values.peerSecret.key }}
+      {{- if .automatic }}
+      - --statefulset={{ include "kvnode.fullname" .root }}
+      {{- end }}
       {{- end }}
       {{- if include "kvnode.acl" .root }}
       - --token-secret={{ include "kvnode.fullname" .root }}-acl

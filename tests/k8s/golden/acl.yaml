@@ -59,6 +59,8 @@ data:
     '
 kind: ConfigMap
 metadata:
+  annotations:
+    kvnode/peer-secret: automatic
   labels:
     app.kubernetes.io/component: server
     app.kubernetes.io/instance: kvnode
@@ -545,6 +547,9 @@ spec:
       - args:
         - kubernetes
         - ensure-secrets
+        - --peer-secret=kvnode-peer-secret
+        - --peer-secret-key=secret
+        - --statefulset=kvnode
         - --token-secret=kvnode-acl
         - --token-key=management
         - --token-key=metrics
@@ -909,12 +914,21 @@ rules:
 - apiGroups:
   - ''
   resourceNames:
+  - kvnode-peer-secret
   - kvnode-acl
   resources:
   - secrets
   verbs:
   - get
   - patch
+- apiGroups:
+  - apps
+  resourceNames:
+  - kvnode
+  resources:
+  - statefulsets
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -1191,6 +1205,7 @@ spec:
         - --config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml
         - --kubernetes-statefulset=kvnode
         - --majority-wait-s=30
+        - --peer-secret-file=/etc/kvnode/peer-secret/secret
         - --acl-enabled
         - --acl-default-policy=deny
         env:
@@ -1268,6 +1283,9 @@ spec:
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
+        - mountPath: /etc/kvnode/peer-secret
+          name: peer-secret
+          readOnly: true
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: api-access
           readOnly: true
@@ -1303,6 +1321,12 @@ spec:
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap
+      - name: peer-secret
+        secret:
+          items:
+          - key: secret
+            path: secret
+          secretName: kvnode-peer-secret
       - name: api-access
         projected:
           sources:

@@ -400,6 +400,16 @@ spec:
       expr: increase(kvnode_tls_reload_failures_total{namespace="default",pod=~"kvnode-[0-9]+"}[1h]) > 0
       labels:
         severity: warning
+    - alert: KvnodeAclsBypassable
+      annotations:
+        description: The peer port requires neither a secret nor TLS, or a member has weaker ACL settings. See the log events
+          peer_port_unprotected and member_acl_weaker.
+        summary: the ACLs of {{ $labels.pod }} can be bypassed
+      expr: kvnode_acl_peer_port_unprotected{namespace="default",pod=~"kvnode-[0-9]+"} > 0 or kvnode_acl_weaker_members{namespace="default",pod=~"kvnode-[0-9]+"}
+        > 0
+      for: 1h
+      labels:
+        severity: warning
     - alert: KvnodePeerRefused
       annotations:
         description: A node with another secret or certificate, or a stranger. The log (peer_secret_refused, peer_tls_refused)
