@@ -21,6 +21,7 @@ from kvnode.acl.directory import find, find_all, find_policy
 from kvnode.acl.documents import (
     ANONYMOUS,
     ANONYMOUS_ID,
+    BIND_TYPES,
     BOOTSTRAP,
     MANAGEMENT_ID,
     AuthMethod,
@@ -63,7 +64,6 @@ KINDS: Final = frozenset(
         *(records.ACL_BINDING_RULE, records.ACL_AUTH_METHOD),
     }
 )
-BIND_TYPES: Final = ("service", "role", "node", "templated-policy")
 _WARNINGS_MAX: Final = 100
 _TABLES: Final = (
     b"acl-tokens",
@@ -115,6 +115,7 @@ def access_records(view: View) -> Iterator[bytes]:
             {
                 b"Name": method.row_id,
                 b"Type": method.type,
+                b"DisplayName": method.display_name,
                 b"Description": method.description,
                 b"MaxTokenTTL": method.token_ttl_ns,
                 b"TokenLocality": method.locality,
@@ -359,6 +360,7 @@ class AclReader:
             number(fields, b"MaxTokenTTL", -INT64_MAX),
             text(fields, b"TokenLocality"),
             exact_json(fields, config),
+            display_name=text(fields, b"DisplayName"),
         )
         return [put(method)]
 

@@ -11,6 +11,7 @@ token, so each of its steps has a limit (``kvnode.limits``).
 ``audit``          the audit log: which token did what, from which address and through which route
 ``freshness``      how long a node without a leader may authorize stale reads with its local ACLs
 ``scope``          which requests share a namespace of idempotency keys
+``revocation``     notifies waiting requests when their token is deleted, expires or gets other rules
 ``method_config``  parses and validates the ``Config`` of an auth method
 ``authenticator``  verifies a bearer token, and limits how many are verified concurrently
 ``jwts``           verifies a JWT and extracts its claims

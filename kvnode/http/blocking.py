@@ -21,6 +21,7 @@ import random
 from collections import deque
 from functools import partial
 
+from kvnode.auth.revocation import Revocations
 from kvnode.errors import KvnodeError, Overloaded
 from kvnode.http.gate import Gate
 from kvnode.http.lists import Listed, Lists
@@ -42,13 +43,24 @@ JITTER = 16
 class Parked:
     """One blocking query, from its first look to its answer."""
 
-    __slots__ = ("deadline", "done", "due", "final", "options", "settled", "watch", "watcher")
+    __slots__ = (
+        "deadline",
+        "done",
+        "due",
+        "final",
+        "options",
+        "secret",
+        "settled",
+        "watch",
+        "watcher",
+    )
 
-    def __init__(self, options: Options, watch: Watch, done: Done[ReadView]) -> None:
+    def __init__(self, options: Options, watch: Watch, done: Done[ReadView], secret: str) -> None:
         """Not parked yet."""
         self.options = options
         self.watch = watch
         self.done = done
+        self.secret = secret
         self.watcher: Watcher | None = None
         self.deadline: Timer | None = None
         self.due = False
@@ -80,6 +92,7 @@ class Blocking:
         loop: Scheduler | None = None,
         rng: random.Random | None = None,
         turn_s: float = TURN_S,
+        revocations: Revocations | None = None,
     ) -> None:
         """Nobody is waiting. Time and chance: the running loop's and the process's own, or as given."""
         self._replica = replica
@@ -92,20 +105,25 @@ class Blocking:
         """Who waits for a read that is under way, in order."""
         self._share = Share(turn_s, self._loop)
         self._closing = False
+        self._revocations = revocations
+        """None if ACLs are disabled."""
         replica.isolation.subscribe(self._isolated)
 
-    def start(self, options: Options, watch: Watch, done: Done[ReadView]) -> Parked:
+    def start(
+        self, options: Options, watch: Watch, done: Done[ReadView], secret: str = ""
+    ) -> Parked:
         """Look for news, and wait for it.
 
         Args:
             options: How to read, which index the client knows, and how long it waits.
             watch: What it waits for.
             done: Called once, when the store may be read, or with an error.
+            secret: The token of the request. The query stops waiting when the rights of that token change.
 
         Returns:
             What to give to ``cancel`` when the client hangs up.
         """
-        parked = Parked(options, watch, done)
+        parked = Parked(options, watch, done, secret)
         self._replica.read(options.consistency, partial(self._begin, parked))
         return parked
 
@@ -179,6 +197,8 @@ class Blocking:
         if parked not in self._parked:
             self._parked[parked] = None
             self._gate.park()
+            if self._revocations is not None:
+                self._revocations.subscribe(parked.secret, parked, partial(self._expire, parked))
 
     def _unpark(self, parked: Parked) -> None:
         if parked.deadline is not None:
@@ -187,6 +207,8 @@ class Blocking:
         if parked in self._parked:
             del self._parked[parked]
             self._gate.unpark()
+            if self._revocations is not None:
+                self._revocations.unsubscribe(parked.secret, parked)
 
     def _unwatch(self, parked: Parked) -> None:
         if parked.watcher is not None:

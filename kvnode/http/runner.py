@@ -15,6 +15,7 @@ from kvnode.acl.commands import Need, visible
 from kvnode.acl.rules import Access
 from kvnode.acl.seen import judge, unreadable_prefix
 from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
+from kvnode.auth.revocation import Revocations
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
 from kvnode.http import errors, idempotency
 from kvnode.http.access import AccessControl
@@ -22,6 +23,7 @@ from kvnode.http.blocking import Blocking, Parked
 from kvnode.http.bodies import Stream
 from kvnode.http.completion import given, wait_for
 from kvnode.http.context import HttpSettings
+from kvnode.http.guarded_streams import while_allowed
 from kvnode.http.idempotency import Stamp
 from kvnode.http.key_lists import UNREADABLE, Wanted
 from kvnode.http.lists import Listed, Lists
@@ -58,7 +60,7 @@ class Runner:
 
     def __init__(
         self, replica: ReplicaFacade, lists: Lists, blocking: Blocking, settings: HttpSettings,
-        access: AccessControl | None = None,
+        access: AccessControl | None = None, revocations: Revocations | None = None,
     ) -> None:  # fmt: skip
         self._replica = replica
         self._lists = lists
@@ -66,6 +68,7 @@ class Runner:
         self._settings = settings
         self._access = access
         """None: everybody may do everything."""
+        self._revocations = revocations
         self._long_answers = Backlog(settings.list_turn_s)
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
@@ -110,7 +113,21 @@ class Runner:
             answer = await self._wait_for(operation, route, request)
         if request.options.pretty and isinstance(answer, Response):
             return prettified(answer)
-        return answer
+        return self._guarded(answer, route, request) if isinstance(answer, Stream) else answer
+
+    def _guarded(self, stream: Stream, route: Route, request: Request) -> Stream:
+        """End an endless stream when its token loses the permissions that the route declares.
+
+        A route that declares none, such as the change feed, authorizes each read of the store instead.
+        """
+        access, revocations = self._access, self._revocations
+        if access is None or revocations is None or route.needs is None or not stream.endless:
+            return stream
+        needs = tuple(route.needs(request, self._replica.store))
+        if not needs:
+            return stream
+        chunks = while_allowed(stream.chunks, access, revocations, request.caller, needs)
+        return stream._replace(chunks=chunks)
 
     async def _wait_for(self, operation: Operation, route: Route, request: Request) -> Response:
         stamp: Stamp | None = None
@@ -216,7 +233,7 @@ class Runner:
             if watch is not None:
                 if self._access is not None:
                     watch = self._access.watch(caller.secret, watch)
-                return self._blocking.start(operation.options, watch, done)
+                return self._blocking.start(operation.options, watch, done, caller.secret)
             self._replica.read(operation.options.consistency, done)
         elif isinstance(operation, Write):
             command = operation.command if stamp is None else stamp(operation.command)

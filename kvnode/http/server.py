@@ -6,6 +6,7 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
+from kvnode.auth.revocation import Revocations
 from kvnode.http.access import AccessControl
 from kvnode.http.blocking import Blocking
 from kvnode.http.clients import ClientLimits
@@ -85,10 +86,14 @@ class HttpServer:
             streams_max=settings.streams_max,
         )
         lists = Lists(settings)
-        self._blocking = Blocking(context.replica, self.gate, lists, turn_s=settings.list_turn_s)
         access = AccessControl(context.replica, settings) if settings.acl_enabled else None
+        loop = asyncio.get_running_loop()
+        revocations = None if access is None else Revocations(context.replica, access.token, loop)
+        self._blocking = Blocking(
+            context.replica, self.gate, lists, turn_s=settings.list_turn_s, revocations=revocations
+        )
         self._replica, self._access = context.replica, access
-        runner = Runner(context.replica, lists, self._blocking, settings, access)
+        runner = Runner(context.replica, lists, self._blocking, settings, access, revocations)
         self.registry = build_registry(context, self.recorder, self.gate)
         self.router = Router(build_routes(context, lists.shared, self.registry, access))
         self.clients = (

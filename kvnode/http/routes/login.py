@@ -334,7 +334,7 @@ def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> lis
             if parse_selector(rule.selector, method.type)(identity.fields):
                 selected.append(rule)
         except BadRequest as error:
-            raise LoginError(f"the binding rule {rule.row_id} has an invalid selector") from error
+            raise LoginError(f"error in the binding rule {rule.row_id}: {error}") from error
     return bindings.bind(selected, identity.variables)
 
 

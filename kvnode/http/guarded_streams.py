@@ -1,0 +1,57 @@
+"""Ends a stream when its token no longer has the permissions of its route."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+
+from kvnode.acl.commands import Need
+from kvnode.auth.audit import Caller
+from kvnode.auth.revocation import Revocations
+from kvnode.errors import PermissionDenied
+from kvnode.http.access import AccessControl
+
+
+async def while_allowed(
+    chunks: AsyncGenerator[bytes, None],
+    access: AccessControl,
+    revocations: Revocations,
+    caller: Caller,
+    needs: Sequence[Need],
+) -> AsyncGenerator[bytes, None]:
+    """Yield the chunks of an endless stream. Each is authorized, and an idle stream ends as well."""
+    waiting: asyncio.Timeout | None = None
+
+    def missing() -> PermissionDenied | None:
+        try:
+            lacking = [str(need) for need in needs if not access.allows(caller.secret, need)]
+        except PermissionDenied as denied:
+            return denied
+        return PermissionDenied(lacks=lacking[0]) if lacking else None
+
+    def interrupt() -> None:
+        if waiting is not None and not waiting.expired() and missing() is not None:
+            waiting.reschedule(0)
+
+    revocations.subscribe(caller.secret, chunks, interrupt)
+    try:
+        async with aclosing(chunks):
+            while missing() is None:
+                scope = waiting = asyncio.timeout(None)
+                try:
+                    async with scope:
+                        chunk = await anext(chunks, None)
+                except TimeoutError:
+                    if not scope.expired():
+                        raise
+                    break
+                finally:
+                    waiting = None
+                if chunk is None or missing() is not None:
+                    break
+                yield chunk
+    finally:
+        revocations.unsubscribe(caller.secret, chunks)
+    if (denied := missing()) is not None:
+        access.refused(caller, denied)

@@ -1,0 +1,124 @@
+"""Streams and blocking queries end when their token loses its rights, although no data changes."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from kvnode.acl.documents import Token
+from kvnode.auth import revocation
+from tests.acl.conftest import MANAGEMENT, Ruled
+
+RULES = 'operator = "read" key_prefix "" { policy = "read" }'
+
+
+class Log:
+    """Stands in for the node's log."""
+
+    def __init__(self) -> None:
+        self.lines: asyncio.Queue[bytes] = asyncio.Queue()
+        self.closed = asyncio.Event()
+
+    async def follow(self, *_):
+        try:
+            yield b"first\n"
+            while True:
+                yield await self.lines.get()
+        finally:
+            self.closed.set()
+
+
+class Tenant:
+    """A token that has ``RULES`` through a role."""
+
+    async def start(self, start) -> None:
+        self.log = Log()
+        node = await start(
+            {"follow_log": self.log.follow},
+            acl_enabled=True,
+            acl_default_policy="deny",
+            acl_initial_management=MANAGEMENT,
+            feed_heartbeat_s=0.02,
+        )
+        ruled = self.ruled = Ruled(node)
+        self.policy = await ruled.make("policy", Name="p", Rules=RULES)
+        self.role = await ruled.make("role", Name="r", Policies=[{"Name": "p"}])
+        self.token = await ruled.make("token", Roles=[{"Name": "r"}], ExpirationTTL="1h")
+
+    async def get(self, path: str) -> asyncio.StreamReader:
+        reader, writer = await self.ruled.node.connect()
+        secret = self.token["SecretID"]
+        writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\nX-Consul-Token: {secret}\r\n\r\n".encode())
+        return reader
+
+    async def parked_query(self) -> asyncio.StreamReader:
+        index = (await self.ruled.ask("PUT", "/v1/kv/a", b"1")).headers["x-kvnode-index"]
+        reader = await self.get(f"/v1/kv/a?index={index}")
+        while not self.ruled.node.replica.watches.count:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        return reader
+
+    async def revoke(self, how: str, monkeypatch) -> None:
+        if how == "token":
+            await self.ruled.ask("DELETE", f"/v1/acl/token/{self.token['AccessorID']}")
+        elif how == "role":
+            await self.ruled.ask("DELETE", f"/v1/acl/role/{self.role['ID']}")
+        elif how == "policy":
+            await self.ruled.make(f"policy/{self.policy['ID']}", Name="p")
+        else:
+            is_over, later = Token.is_over, datetime.now(UTC) + timedelta(hours=2)
+            monkeypatch.setattr(Token, "is_over", lambda token, _: is_over(token, later))
+
+
+@pytest.fixture
+async def tenant(start, monkeypatch):
+    monkeypatch.setattr(revocation, "INTERVAL_S", 0.005)
+    made = Tenant()
+    await made.start(start)
+    return made
+
+
+@pytest.mark.parametrize("how", ["token", "role", "policy", "expiry"])
+async def test_idle_monitor_feed_and_blocking_query_end(tenant, how, monkeypatch):
+    async with asyncio.timeout(10):
+        query = await tenant.parked_query()
+        monitor, feed = await tenant.get("/v1/agent/monitor"), await tenant.get("/v1/watch/")
+        await monitor.readuntil(b"first\n")
+        await feed.readuntil(b"event: ready")
+        await tenant.revoke(how, monkeypatch)
+        assert await monitor.readuntil(b"0\r\n\r\n") == b"\r\n0\r\n\r\n"
+        assert b" 403 " in await query.readline()
+        await feed.readuntil(b"event: cut")
+    assert tenant.log.closed.is_set()
+
+
+async def test_monitor_sends_no_line_after_the_deletion(tenant, monkeypatch):
+    monkeypatch.setattr(revocation, "INTERVAL_S", 3600)
+    async with asyncio.timeout(10):
+        monitor = await tenant.get("/v1/agent/monitor")
+        await monitor.readuntil(b"first\n")
+        await tenant.revoke("token", monkeypatch)
+        tenant.log.lines.put_nowait(b"late\n")
+        assert b"late" not in await monitor.readuntil(b"0\r\n\r\n")
+
+
+async def test_changes_of_other_tokens_do_not_end_a_request(tenant, monkeypatch):
+    checked = asyncio.Event()
+    version = revocation._version
+
+    def noting(*row):
+        checked.set()
+        return version(*row)
+
+    async with asyncio.timeout(10):
+        query, monitor = await tenant.parked_query(), await tenant.get("/v1/agent/monitor")
+        await monitor.readuntil(b"first\n")
+        monkeypatch.setattr(revocation, "_version", noting)
+        await tenant.ruled.make("token")
+        await checked.wait()
+        await tenant.ruled.ask("PUT", "/v1/kv/a", b"2")
+        assert b'"Value":"Mg=="' in await query.readuntil(b"}]")
+        tenant.log.lines.put_nowait(b"second\n")
+        await monitor.readuntil(b"second\n")
