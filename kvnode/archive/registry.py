@@ -12,6 +12,7 @@ An archive has three kinds of nodes:
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -51,6 +52,9 @@ from kvnode.store.view import View
 _MEMBER: Final = {EXTRA: {b"Member": True}}
 """Marks all that is on a member of a kvnode cluster."""
 _OF_AGENT: Final = "it belongs to a Consul agent; register it again through a kvnode agent"
+_is_consul_meta_key: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}").fullmatch
+_CONSUL_META_VALUE_BYTES: Final = 512
+_CONSUL_META_PAIRS: Final = 64
 _UNSUPPORTED_CHECKS: Final = (b"GRPC", b"UDP", b"H2PING", b"OSService", b"ScriptArgs")
 """Fields of a check definition that kvnode does not store."""
 
@@ -91,12 +95,26 @@ def _service_fields(service: Service) -> Fields:
         b"Tags": list(service.tags) or None,
         b"Address": service.address,
         b"TaggedAddresses": addresses or None,
-        b"Meta": dict(service.meta) or None,
+        **_service_meta(service.meta),
         b"Port": service.port,
         b"Weights": {b"Passing": passing, b"Warning": warning},
         b"EnableTagOverride": service.enable_tag_override,
         **indexes(service),
     }
+
+
+def _service_meta(meta: Pairs) -> Fields:
+    """Return the fields for the metadata of a service.
+
+    Consul panics during a restore if a pair breaks its rules. Such pairs go only into kvnode's own field.
+    """
+    valid = [
+        (key, value)
+        for key, value in meta
+        if _is_consul_meta_key(key) and len(value.encode()) <= _CONSUL_META_VALUE_BYTES
+    ][:_CONSUL_META_PAIRS]
+    own = {} if len(valid) == len(meta) else {EXTRA: {b"Meta": dict(meta)}}
+    return {b"Meta": dict(valid) or None, **own}
 
 
 def _check_fields(check: Check) -> Fields:
@@ -303,7 +321,7 @@ def _service(fields: Fields, node: str) -> Service:
         texts(fields, b"Tags"),
         text(fields, b"Address"),
         tuple(sorted((name, text(at, b"Address"), _signed(at, b"Port")) for name, at in tagged)),
-        _pairs(fields, b"Meta"),
+        _pairs(extra(fields), b"Meta") or _pairs(fields, b"Meta"),
         _signed(fields, b"Port") or _default_port(fields),
         (_signed(weights, b"Passing"), _signed(weights, b"Warning")) if weights else (1, 1),
         fields.get(b"EnableTagOverride") is True,
