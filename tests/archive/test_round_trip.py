@@ -10,7 +10,6 @@ from uuid import uuid4
 
 import pytest
 
-from kvnode.http import documentation
 from kvnode.levels import LEVEL
 from kvnode.store.control import RaiseLevel
 from kvnode.store.records import ACL, DELAYS, decode_delay
@@ -28,6 +27,7 @@ from tests.upgrades import released
 
 __all__ = ["consul", "consul_settings", "start"]
 
+OPENAPI = released.ROOT / "kvnode/http/openapi.json"
 SNAPSHOT = "/v1/snapshot"
 NOT_IN_ARCHIVES = (
     *("/v1/operator/", "/upgrade/", "/v1/agent/join/", "/v1/agent/leave", "/v1/agent/force-leave/"),
@@ -99,7 +99,7 @@ async def round_trip(start: Start, seed: int, count: int) -> RandomWrites:
 def test_random_writes_cover_every_route_that_stores_data() -> None:
     declared = {
         f"{method.upper()} {path}"
-        for path, methods in documentation.document()["paths"].items()
+        for path, methods in json.loads(OPENAPI.read_text())["paths"].items()
         for method in methods.keys() & {"put", "post", "delete"}
         if not path.startswith(NOT_IN_ARCHIVES + TESTED_ELSEWHERE)
     }
