@@ -18,16 +18,16 @@ class Isolation:
 
     def __init__(self) -> None:
         self.is_isolated = False
-        self._listeners: list[Callable[[], None]] = []
+        self._listeners: dict[Callable[[], None], None] = {}
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call ``listener`` once at the start of each period of isolation, for the life of the node."""
-        self._listeners.append(listener)
+        """Call ``listener`` at the start of each period of isolation. Subscribing again has no effect."""
+        self._listeners[listener] = None
 
     def update(self, is_isolated: bool) -> None:
         """Record the current state, and notify the listeners if isolation has just begun."""
         has_begun = is_isolated and not self.is_isolated
         self.is_isolated = is_isolated
         if has_begun:
-            for listener in self._listeners:
+            for listener in list(self._listeners):
                 listener()

@@ -135,7 +135,6 @@ class Feeds:
         self._confirmed_s = float("-inf")
         self.parked: dict[Callable[[bool], None], None] = {}
         """The wake-up callbacks of the feeds that wait for a change; the argument requests a heartbeat."""
-        replica.isolation.subscribe(self._isolated)
 
     def routes(self) -> tuple[Route, ...]:
         """Declare it."""
@@ -149,6 +148,8 @@ class Feeds:
         if len(prefix) > self.settings.key_bytes_max:
             raise Refusal(400, errors.key_too_long(len(prefix), self.settings))
         store = partial(_authorized_store, request.store, prefix)
+        # Not in the constructor: routes are also built without a replica, to document them.
+        self.replica.isolation.subscribe(self._isolated)
         feed = _Feed(self, store, prefix, _parse_point(request, options))
         await feed.open(options)
         head = EVENT_STREAM_HEAD + b"X-Kvnode-Index: %d\r\n" % feed.position.index
