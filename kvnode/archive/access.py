@@ -360,7 +360,7 @@ class AclReader:
             number(fields, b"MaxTokenTTL", -INT64_MAX),
             text(fields, b"TokenLocality"),
             exact_json(fields, config),
-            display_name=text(fields, b"DisplayName"),
+            display_name=exact_text(fields, b"DisplayName"),
         )
         return [put(method)]
 

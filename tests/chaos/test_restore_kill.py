@@ -1,16 +1,19 @@
-"""SIGKILL in the middle of a restore: everywhere the old state or the new one, whole (decision 0009)."""
+"""A restore that is interrupted leaves the old state or the new one, for every kind of record."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import random
+from collections import Counter
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import aiohttp
 import pytest
 
-from tests.archive.archives import archive, key, state
+from tests.archive.archives import ID, archive, key, state, take_apart
 from tests.chaos.processes import Cluster, Node, cluster
 from tests.chaos.verdict import digests_equal
 
@@ -19,11 +22,25 @@ pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 ROUNDS = 10
 KEYS = 4000
 VALUE_BYTES = 1500
+OTHERS = 200
+"""The number of records of each kind besides keys."""
+INDEX_STEP = 10**6
 
 
 def generation(number: int) -> bytes:
     value = b"%08d" % number + bytes(VALUE_BYTES)
-    return archive(state([key(b"g/%05d" % at, value) for at in range(KEYS + number)]))
+    records = [key(b"g/%05d" % at, value) for at in range(KEYS + number)]
+    for at in range(OTHERS):
+        name = b"gen%d-%d" % (number, at)
+        uuid, service = b"%08d" % at + ID[8:].encode(), {b"ID": name, b"Service": name}
+        records += [
+            (0, {b"Node": name, b"Address": b"10.0.0.7", b"Service": service}),
+            (3, {b"ID": uuid, b"Name": name, b"Node": name}),
+            (7, {b"ID": uuid, b"Name": name, b"Service": {b"Service": name}}),
+            (17, {b"AccessorID": uuid, b"SecretID": name, b"Description": name}),
+            (19, {b"ID": uuid, b"Name": name}),
+        ]
+    return archive(state(records, {b"LastIndex": (number + 1) * INDEX_STEP}))
 
 
 async def restore(node: Node, data: bytes) -> bool | None:
@@ -34,7 +51,7 @@ async def restore(node: Node, data: bytes) -> bool | None:
         # have been executed: what the second one is answered says nothing of it.
         session._retry_connection = False
         try:
-            async with session.put(f"{node.url}/v1/snapshot", data=data) as answer:
+            async with session.put(f"{node.url}/v1/snapshot?acls=replace", data=data) as answer:
                 text = await answer.text()
                 if answer.status == 200:
                     return True
@@ -45,24 +62,30 @@ async def restore(node: Node, data: bytes) -> bool | None:
 
 
 async def found(made: Cluster, node: Node) -> int:
-    """Which generation a node holds; fails unless it is one, whole."""
-    names: list[str] = []
+    """Return the generation that a node holds. Fail unless all kinds of records are from that one."""
+    saved: list[bytes] = []
 
-    async def listed() -> bool:
-        """A list that a restore overtakes is refused."""
-        async with made.session.get(f"{node.url}/v1/kv/g/?keys&stale") as answer:
-            names[:] = await answer.json() if answer.status == 200 else []
-            return answer.status in {200, 404}
+    async def is_saved() -> bool:
+        """A save that a restore overtakes fails."""
+        with suppress(aiohttp.ClientError):
+            async with made.session.get(f"{node.url}/v1/snapshot?stale") as response:
+                saved[:] = [await response.read()]
+                return response.status == 200
+        return False
 
-    await made.until(listed, f"{node.name} lists its keys")
-    values = await made.dump(node, "g/")
-    generations = {value[:8] for value in values.values()}
-    assert len(generations) <= 1, f"a mix: {generations}"
-    if not generations:
-        return 0
-    number = int(generations.pop())
-    assert len(values) == KEYS + number
-    assert len(names) in {KEYS + number} | {KEYS + other for other in range(ROUNDS + 1)}
+    await made.until(is_saved, f"{node.name} saves its state")
+    _, header, records = take_apart(saved[0])
+    counts: Counter[tuple[int, int]] = Counter()
+    for kind, fields in records:
+        name = fields.get(b"Name") or fields.get(b"Description") or fields.get(b"Node") or b""
+        if kind == 2 and fields[b"Key"] != b"barrier":
+            counts[kind, int(fields[b"Value"][:8])] += 1
+        elif name.startswith(b"gen"):
+            counts[kind, int(name[3:].partition(b"-")[0])] += 1
+    (number,) = {generation for _, generation in counts}
+    others = {(kind, number): OTHERS for kind in (3, 7, 17, 19)}
+    assert counts == {(2, number): KEYS + number, (0, number): 2 * OTHERS, **others}
+    assert header[b"LastIndex"] > (number + 1) * INDEX_STEP
     return number
 
 
@@ -76,16 +99,22 @@ async def test_a_restore_survives_any_kill_whole(tmp_path: Path) -> None:
         for number in range(1, ROUNDS + 1):
             leader = await made.leader()
             asked = rng.choice(made.nodes)
-            victims = rng.choice(([leader], [asked], [leader], made.nodes))
+            victims = rng.choice(([leader], [asked], [leader], made.nodes, []))
             task = asyncio.create_task(restore(asked, generation(number)))
             await asyncio.sleep(rng.uniform(0.02, 0.7))
+            if not victims:
+                task.cancel()  # the client hangs up
             for victim in victims:
                 victim.kill()
             await asyncio.sleep(rng.uniform(0.0, 0.5))
             for victim in victims:
                 victim.start()
-            answer = await task
+            await asyncio.wait([task])
+            answer = None if task.cancelled() else task.result()
             await made.ready()
+            for node in made.nodes:  # then it has applied a final entry that was still on its way
+                await made.until(partial(made.put, node, "barrier", ""), "a write succeeds")
+                await made.get(node, "barrier")
             states = {await found(made, node) for node in made.nodes}
             assert len(states) == 1, states
             after = states.pop()

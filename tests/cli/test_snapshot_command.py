@@ -145,3 +145,17 @@ def test_a_save_may_go_to_standard_output(run: Run, file: Path) -> None:
     assert saved.exit_code == 0
     file.write_bytes(saved.stdout_bytes)
     assert run("snapshot", "inspect", str(file)).exit_code == 0
+
+
+def test_a_restore_that_skips_records_names_them_and_exits_with_3(run: Run, file: Path) -> None:
+    proxy = {b"ID": b"proxy", b"Service": b"proxy", b"Kind": b"connect-proxy"}
+    file.write_bytes(archive(state([(0, {b"Node": b"db", b"Service": proxy}), key(b"a")])))
+    restored = run("snapshot", "restore", "--bump-index", "100000", str(file))
+    assert (restored.exit_code, "db/proxy" in restored.stderr) == (3, True)
+    assert run("kv", "get", "a").stdout == "v"
+    restored = run("snapshot", "restore", "-o", "json", str(file))
+    report = json.loads(restored.stdout)
+    assert (restored.exit_code, report["skipped"][0]["names"]) == (3, ["db/proxy"])
+    assert (report["atomic"], report["index"] > 100_000) == (True, True)
+    rejected = run("snapshot", "restore", "--replace-acls", str(file))
+    assert (rejected.exit_code, "no tokens" in rejected.stderr) == (2, True)

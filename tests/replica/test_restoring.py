@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.errors import DiskFull, KvnodeError
+from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands import Command
@@ -518,3 +518,21 @@ def test_the_last_entry_waits_until_the_voters_have_built_the_pieces_in(
     cluster.until(lambda: answers.calls, 0.5 if recovers else 1.5)
     cluster.run(3.0)
     assert (answers.calls, answers.error) == (1, None)
+
+
+@pytest.mark.parametrize(("count", "is_rejected"), [(3, False), (40, True)])
+def test_a_voter_without_space_is_reported_before_the_final_entry(
+    count: int, is_rejected: bool
+) -> None:
+    """A few pieces fit into the reserve, so a small archive can still free a nearly full volume."""
+    cluster = Cluster(3)
+    for machine in cluster.machines:
+        machine.level = 1
+    leader = cluster.found().led_by(0)
+    cluster.machines[2].replica.write_refusal = "the volume is nearly full"
+    ask(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
+    answers = Answers()
+    leader.replica.await_restore_prepared(3.0, answers)
+    cluster.run(4.0)
+    assert answers.calls == 1
+    assert isinstance(answers.error, DiskNearlyFull) == is_rejected

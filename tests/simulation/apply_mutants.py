@@ -9,9 +9,16 @@ from unittest import mock
 from kvnode.ports import Done
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.restoring import Rebuilt, Restorer
+from kvnode.store import restore_catalog
+from kvnode.store.batch import Batch
+from kvnode.store.commands import HANDLERS
 from kvnode.store.engine import Prepared, Write
 from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree
-from kvnode.store.restore import RestoreFinish
+from kvnode.store.records import ACL
+from kvnode.store.restore import RestoreFinish, RestorePiece, stage
+from kvnode.store.restore_catalog import CatalogMerge
+from kvnode.store.results import Result
+from kvnode.store.snapshot import read_chunk
 from kvnode.store.steps import Steps
 from tests.simulation.mutant import Mutant, replacing
 from tests.store.memory import MemoryEngine, PreparedRows
@@ -49,6 +56,22 @@ def _restores_in_the_loop(
 
     with mock.patch.object(node.worker, "submit", submit):
         _real_finish(restorer, index, command, done)
+
+
+def _acls_take_effect_when_staged(batch: Batch, index: int, command: RestorePiece) -> Result:
+    result = stage(batch, index, command)
+    for raw, record in read_chunk(command.data)[1] if result.value else ():
+        if raw[:1] == ACL:
+            batch.put(raw, record, batch.get(raw))
+    return result
+
+
+def _keeps_every_node(_get: object, _node: str) -> bool:
+    return True
+
+
+def _leaves_old_indexes(_merge: CatalogMerge, _index: int) -> None:
+    """No index of the catalog is set to that of the restore."""
 
 
 def _notices_nothing(_prepared: PreparedEntry, _overlay: Collection[bytes]) -> bool:
@@ -94,5 +117,29 @@ APPLY_MUTANTS: tuple[Mutant, ...] = (
         5,
         replacing(Restorer, "finish", _restores_in_the_loop),
         undisturbed=True,
+    ),
+    Mutant(
+        "restored ACLs take effect before the final entry",
+        "RC-6",
+        "cluster",
+        10,
+        lambda: mock.patch.dict(HANDLERS, {RestorePiece: _acls_take_effect_when_staged}),
+        workloads=("restores",),
+    ),
+    Mutant(
+        "a restore does not roll the catalog back",
+        "RC-6",
+        "cluster",
+        10,
+        replacing(restore_catalog, "is_member", _keeps_every_node),
+        workloads=("restores",),
+    ),
+    Mutant(
+        "catalog indexes stay below those of the archive",
+        "RC-64",
+        "cluster",
+        10,
+        replacing(CatalogMerge, "finish", _leaves_old_indexes),
+        workloads=("restores",),
     ),
 )

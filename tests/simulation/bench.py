@@ -88,7 +88,7 @@ class Bench:
         self.on_committed: list[CommitListener] = []
         self.on_membership: list[Callable[[Membership], None]] = []
         self.oracle = Store(MemoryEngineFactory().open_current())
-        self._results: list[Value] = [None]
+        self._results: dict[int, Value] = {}
         """By index: what the oracle answered."""
         self._answers: list[tuple[int, Value, str]] = []
         """Given to clients, and not compared yet."""
@@ -129,7 +129,7 @@ class Bench:
             result = self._restored(entry.index, command)
         else:
             result = self.oracle.apply_batch([(entry.index, command)])[0]
-        self._results.append(result.value)
+        self._results[self.oracle.data_index] = result.value
         self.invariants.applied("oracle", entry.index, self.oracle.digest)  # type: ignore[arg-type]
         if command is not None:
             for listener in self.on_committed:
@@ -156,7 +156,7 @@ class Bench:
         if self._failure is not None:
             raise self._failure
         for index, value, text in self._answers:
-            if index >= len(self._results):
+            if index not in self._results:
                 raise Violation(f"{text} was answered at {index}, which nobody committed")
             if value != self._results[index]:
                 raise Violation(

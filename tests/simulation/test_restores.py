@@ -30,11 +30,12 @@ def test_a_restore_is_whole(seed: int) -> None:
 @pytest.mark.timeout(1800)
 def test_restores_are_whole_whatever_strikes() -> None:
     first = source_base()
-    restored = overtaken = unsound = 0
+    restored = complete = overtaken = unsound = 0
     for seed in range(first, first + SEEDS):
         notes = run(seed).notes
         restored += notes.get("restored", 0)
+        complete += notes.get("restored completely", 0)
         overtaken += notes.get("restore overtaken", 0)
         unsound += notes.get("restore unsound", 0)
     print(f"\nrestored {restored}, overtaken {overtaken}, unsound {unsound}, from {first} on")
-    assert min(restored, overtaken, unsound) > 0
+    assert min(restored, complete, overtaken, unsound) > 0

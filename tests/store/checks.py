@@ -24,6 +24,7 @@ from kvnode.store.control import (
 )
 from kvnode.store.idempotency import decode_count, decode_kept
 from kvnode.store.records import (
+    ACL,
     BOUND,
     BY_NAME,
     BY_SERVICE,
@@ -172,7 +173,7 @@ class _Audit:
             self._registry.row(raw, record)
         elif table == RESTORE:
             self._restore[raw] = record
-        else:
+        elif table != ACL:  # of those rows, only the mark can be checked
             index, ordered = decode_order_key(raw)
             (self._order if table == TOMBSTONE_ORDER else self._delay_order)[ordered] = index
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
+from kvnode.store.acl import AclPut, encode_acl_row
 from kvnode.store.commands import Command
 from kvnode.store.engine import Engine
 from kvnode.store.records import (
@@ -15,6 +17,16 @@ from kvnode.store.records import (
     encode_delay,
     encode_key,
     encode_session,
+)
+from kvnode.store.registry_records import (
+    Check,
+    Node,
+    Record,
+    Service,
+    check_key,
+    encode_record,
+    node_key,
+    service_key,
 )
 from kvnode.store.restore import Rebuild, RestoreFinish, RestorePiece
 from kvnode.store.snapshot import Row, encode_rows
@@ -51,13 +63,30 @@ def delay_row(key: bytes, delay_ns: int = 10**9) -> Row:
     return DELAYS + key, encode_delay(DELAYS + key, 1, delay_ns)
 
 
-def pieces(rows: Sequence[Row], each: int = 2, restore_id: str = RESTORE) -> list[Command]:
-    """Stage rows, a few per piece, and finish."""
+def catalog_row(record: Record) -> Row:
+    match record:
+        case Node():
+            raw = node_key(record.name)
+        case Service():
+            raw = service_key(record.node, record.service_id)
+        case Check():
+            raw = check_key(record.node, record.check_id)
+    return raw, encode_record(raw, record._replace(create_index=1, modify_index=1))
+
+
+def acl_row(kind: str, row_id: str, document: bytes = b"{}") -> Row:
+    return encode_acl_row(AclPut(kind, row_id, document), 1, 1)
+
+
+def pieces(
+    rows: Sequence[Row], each: int = 2, restore_id: str = RESTORE, **finish: Any
+) -> list[Command]:
+    """Stage rows, a few per piece, and finish with these fields of ``RestoreFinish``."""
     parts = [rows[at : at + each] for at in range(0, len(rows), each)] or [()]
     commands: list[Command] = [
         RestorePiece(restore_id, number, encode_rows(part)) for number, part in enumerate(parts)
     ]
-    return [*commands, RestoreFinish(restore_id, len(parts))]
+    return [*commands, RestoreFinish(restore_id, len(parts), **finish)]
 
 
 def apply(

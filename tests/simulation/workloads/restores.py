@@ -3,9 +3,11 @@
 It replaces everything, also what other workloads count on, so it never takes part beside them: see
 ``tests/simulation/test_restores.py``.
 
-- A state is whole: every node shows all keys of one restore and nothing of another, at any moment, also when
-  it is read stale, in the middle of a rebuild, or right after a crash.
-- The index of the keys rises with every restore, and never falls, at any node.
+- A state is whole: every node shows all keys of one restore and none of another, at any moment, also in a
+  stale read, during a rebuild, or right after a crash. At feature level 2 most restores are complete, and
+  then the same holds for their sessions, catalog, prepared queries and ACLs together with the keys.
+- The index of the keys rises with every restore, and never falls, at any node. After a complete restore it is
+  above the index of the archive.
 - What is not sound changes nothing, and is answered so; whoever was overtaken is told.
 - Each answer is what the log says (``Bench``), and at the end all nodes hold the same.
 """
@@ -15,9 +17,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from kvnode.errors import KvnodeError
+from kvnode.store.acl import read_acl_index, read_acl_rows
 from kvnode.store.commands import Command
+from kvnode.store.engine import Row
 from kvnode.store.kv import KvSet
-from kvnode.store.restore import RestoreDrop, RestoreFinish
+from kvnode.store.registry_records import Check, Node, Service
+from kvnode.store.restore import RestoreDrop, RestoreFinish, header_row
+from kvnode.store.restore_catalog import AclMode
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client
@@ -25,7 +31,7 @@ from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode
 from tests.simulation.workloads.base import Workload
 from tests.store.reads import list_pairs, prefix_index
-from tests.store.restores import key_row, pieces, session_row
+from tests.store.restores import acl_row, catalog_row, key_row, pieces, session_row
 
 PREFIX = b"g/"
 _TRIES_MAX = 12
@@ -78,14 +84,21 @@ class Restores(Workload):
         number = self._numbers
         restore_id = f"{number:08d}-0000-4000-8000-{self.bench.seed % 10**12:012d}"
         names = [PREFIX + b"%02d" % at for at in range(rng.randrange(2, 30))]
-        value = b"%d of %d" % (number, len(names))
-        rows = [key_row(name, value, index=rng.choice((1, 50, 10**9))) for name in names]
-        if rng.random() < 0.3:
+        is_complete = self.bench.oracle.level() >= 2 and rng.random() < 0.8
+        highest = rng.choice((50, number * 10**6)) if is_complete else 0
+        value = b"%d above %d of %d" % (number, highest, len(names))
+        indexes = (1, 50, highest or 10**9)
+        rows = [key_row(name, value, index=rng.choice(indexes)) for name in names]
+        finish: dict[str, int] = {}
+        if is_complete:
+            rows = [header_row(highest), *_other_records(number, restore_id), *rows]
+            finish = {"acls": int(AclMode.REPLACE)}
+        elif rng.random() < 0.3:
             rows.insert(0, session_row(restore_id, node=rng.choice(self.bench.nodes).name))
         if rng.random() < 0.15:
             rows.append(rows[0])
             self._unsound.add(restore_id)
-        commands = pieces(rows, rng.choice((1, 4, 40)), restore_id)
+        commands = pieces(rows, rng.choice((1, 4, 40)), restore_id, **finish)
         if rng.random() < 0.1:
             commands[-1] = RestoreDrop(restore_id)
         return _Job(commands)
@@ -127,8 +140,10 @@ class Restores(Workload):
         if not isinstance(command, RestoreFinish):
             return
         oracle = self.bench.oracle
-        is_newest = oracle.restored_index == index
+        is_newest = oracle.restored_index == oracle.data_index
         self.bench.note({True: "restored", None: "restore unsound"}.get(value, "restore overtaken"))
+        if value is True and command.acls:
+            self.bench.note("restored completely")
         if value is None and command.restore_id not in self._unsound:
             raise Violation(f"{index}: a sound restore was refused")
         if value is True and command.restore_id in self._unsound:
@@ -146,9 +161,52 @@ def _whole(store: Store) -> int:
     values = {pair.value for pair in pairs}
     if len(values) > 1 or (pairs and len(pairs) != int(pairs[0].value.split()[-1])):
         raise Violation(f"a mix of states: {len(pairs)} keys of {sorted(values)}")
-    if any(pair.modify_index > store.applied_index for pair in pairs):
+    newest = getattr(store, "data_index", store.applied_index)  # released versions have no offset
+    if any(pair.modify_index > newest for pair in pairs):
         raise Violation(f"a key is of the future: {pairs}")
+    number, highest = map(int, pairs[0].value.split()[:3:2]) if pairs else (0, 0)
+    found = _generations(store)
+    if len(set(found.values())) > 1 or (highest and found["nodes"] != (number,)):
+        raise Violation(f"a mix of states: keys of {number}, but {found}")
+    if highest:
+        sessions = {int(session.session_id[:8]) for session in store.sessions()}
+        if sessions - {number}:  # its own may have expired
+            raise Violation(f"a mix of states: keys of {number}, but sessions of {sessions}")
+        lowest = min(
+            store.kv_index(), store.registry().newest_index(), read_acl_index(store.engine.get)
+        )
+        if lowest <= highest:
+            raise Violation(f"index {lowest} is not above that of the archive, {highest}")
     return len(pairs)
+
+
+def _other_records(number: int, restore_id: str) -> list[Row]:
+    """Return one record of every kind besides keys. Each has the number of the restore in its name."""
+    name = f"restore-{number}"
+    return [
+        acl_row("policy", name),
+        acl_row("query", name),
+        catalog_row(Node("", name, "10.0.0.7")),
+        catalog_row(Service(name, name, "restored")),
+        catalog_row(Check(name, name, name, "passing", service_id=name, service_name="restored")),
+        session_row(restore_id, node=name),
+    ]
+
+
+def _generations(store: Store) -> dict[str, tuple[int, ...]]:
+    """Return the restores that the records of each kind come from."""
+    registry = store.registry()
+    names = {
+        "ACLs": [row.row_id for row in read_acl_rows(store.engine, "policy")],
+        "queries": [row.row_id for row in read_acl_rows(store.engine, "query")],
+        "nodes": [node.name for node in registry.nodes()],
+        "services": [one.service.service_id for one in registry.instances("restored")],
+        "checks": [check.check_id for check in registry.checks()],
+    }
+    return {
+        kind: tuple(int(name[8:]) for name in found if name.startswith("restore-"))
+        for kind, found in names.items()
+    }
 
 
 def _ignore(_value: object, _error: KvnodeError | None) -> None:
