@@ -89,6 +89,12 @@ async def found(made: Cluster, node: Node) -> int:
     return number
 
 
+async def is_idle(made: Cluster, node: Node) -> bool:
+    """A node notices only after a moment that its client has hung up."""
+    async with made.session.put(f"{node.url}/v1/snapshot", data=b"?") as response:
+        return "failed to decompress" in await response.text()
+
+
 async def test_a_restore_survives_any_kill_whole(tmp_path: Path) -> None:
     rng = random.Random(9)
     done = undone = 0
@@ -112,6 +118,7 @@ async def test_a_restore_survives_any_kill_whole(tmp_path: Path) -> None:
             await asyncio.wait([task])
             answer = None if task.cancelled() else task.result()
             await made.ready()
+            await made.until(partial(is_idle, made, asked), "the restore has ended")
             for node in made.nodes:  # then it has applied a final entry that was still on its way
                 await made.until(partial(made.put, node, "barrier", ""), "a write succeeds")
                 await made.get(node, "barrier")
