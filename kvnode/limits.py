@@ -159,7 +159,7 @@ HIDDEN_RANGES: Final = Limit(
     4096,
 )
 POLICY_RULES: Final = Limit("ACLs", "the rule text of a policy", 512 * KIB, "bytes")
-TOKEN_RULES: Final = Limit("ACLs", "the size of a token's policies and roles", MIB, "bytes")
+TOKEN_RULES: Final = Limit("ACLs", "the size of a token's policies and roles", 512 * KIB, "bytes")
 ACL_DESCRIPTION: Final = Limit("ACLs", "a description or display name", 16 * KIB, "bytes")
 ACL_LINKS: Final = Limit("ACLs", "the number of links or identities of one kind", 1024)
 ACL_NAME: Final = Limit("ACLs", "the name of an identity or datacenter", 256, "bytes")

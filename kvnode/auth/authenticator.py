@@ -24,7 +24,7 @@ _REVIEWS_MAX: Final = 32
 _QUEUE_TIMEOUT_S: Final = 15.0
 
 
-class LoginQueue:
+class _LoginQueue:
     """Admits a fixed number of logins to one step. The HTTP server limits how many can wait."""
 
     def __init__(self, concurrency: int) -> None:
@@ -53,8 +53,8 @@ class Authenticator:
 
     def __init__(self) -> None:
         self._key_sets = KeySets()
-        self._reviews = LoginQueue(_REVIEWS_MAX)
-        self._thread = LoginQueue(1)
+        self._reviews = _LoginQueue(_REVIEWS_MAX)
+        self._thread = _LoginQueue(1)
 
     async def identify(self, method: AuthMethod, bearer: str) -> Identity:
         """Verify a bearer token.
@@ -64,7 +64,7 @@ class Authenticator:
             PermissionDenied: The Kubernetes API server rejected the token.
             Overloaded: Too many logins are waiting.
         """
-        config = await self.compute(partial(config_of, method))
+        config = config_of(method)
         try:
             if isinstance(config, JwtConfig):
                 return await self._verify_jwt(config, bearer)

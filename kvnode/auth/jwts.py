@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 import time
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvnode import limits
 from kvnode.auth.identity import Identity, LoginError
@@ -20,6 +21,15 @@ _MALFORMED: Final = (ValueError, TypeError, OverflowError, RecursionError)
 """PyJWT lets these escape for values such as ``"exp": Infinity``."""
 
 
+class _Signed(NamedTuple):
+    """The parts of a token that has not been verified. The first two may be any JSON value."""
+
+    algorithm: Any
+    key_id: object
+    message: bytes
+    signature: bytes
+
+
 def verify(config: JwtConfig, key_set: KeySet, bearer: str) -> Identity | None:
     """Return the identity in a token, or None if no key of the set has signed it. Any thread may call this.
 
@@ -28,8 +38,11 @@ def verify(config: JwtConfig, key_set: KeySet, bearer: str) -> Identity | None:
     """
     import jwt  # slow to import
 
-    for key in _candidate_keys(config, key_set, bearer):
-        if _has_signed(key, bearer, config.algorithms):
+    signed = _parse(bearer)
+    if signed.algorithm not in config.algorithms:
+        return None
+    for key in _candidate_keys(config, key_set, signed.key_id):
+        if _has_signed(key, signed):
             try:
                 claims = _validated_claims(config, key, bearer)
                 _check_open_ended_validity(config, claims)
@@ -42,14 +55,25 @@ def verify(config: JwtConfig, key_set: KeySet, bearer: str) -> Identity | None:
     return None
 
 
-def _candidate_keys(config: JwtConfig, key_set: KeySet, bearer: str) -> list[Any]:
-    """Return the keys that the token's ``kid`` does not rule out."""
-    import jwt
+def _parse(bearer: str) -> _Signed:
+    """Split a token. PyJWT would parse all of it again for each key, which is slow for a large forged one."""
+    from jwt.utils import base64url_decode
 
     try:
-        wanted = jwt.get_unverified_header(bearer).get("kid")
-    except (jwt.PyJWTError, *_MALFORMED) as error:
-        raise LoginError(f"error parsing token: {str(error)[:200]}") from error
+        head, payload, signature = bearer.encode("ascii").split(b".")
+        header = json.loads(base64url_decode(head))
+        return _Signed(
+            header["alg"],
+            header.get("kid"),
+            b"%b.%b" % (head, payload),
+            base64url_decode(signature),
+        )
+    except (KeyError, *_MALFORMED) as error:
+        raise LoginError("error parsing token: it is not a signed JWT") from error
+
+
+def _candidate_keys(config: JwtConfig, key_set: KeySet, wanted: object) -> list[Any]:
+    """Return the keys that the token's ``kid`` does not rule out."""
     keys = [key for key_id, key in key_set.keys if None in (wanted, key_id) or key_id == wanted]
     if isinstance(config.keys, Source):  # static keys were counted when they were written
         try:
@@ -59,14 +83,15 @@ def _candidate_keys(config: JwtConfig, key_set: KeySet, bearer: str) -> list[Any
     return keys
 
 
-def _has_signed(key: Any, bearer: str, algorithms: tuple[str, ...]) -> bool:
+def _has_signed(key: Any, signed: _Signed) -> bool:
+    """Select the key. ``_validated_claims`` then has PyJWT verify the whole token with it."""
     import jwt
 
     try:
-        jwt.PyJWS().decode(bearer, key, algorithms=list(algorithms))
-    except (jwt.PyJWTError, *_MALFORMED):  # includes a key of another type than the algorithm's
+        algorithm = jwt.get_algorithm_by_name(signed.algorithm)
+        return algorithm.verify(signed.message, algorithm.prepare_key(key), signed.signature)
+    except (jwt.PyJWTError, *_MALFORMED):  # the key is of another type than the algorithm needs
         return False
-    return True
 
 
 def _validated_claims(config: JwtConfig, key: Any, bearer: str) -> dict[str, Any]:

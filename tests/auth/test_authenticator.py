@@ -9,6 +9,8 @@ import ssl
 import jwt
 import pytest
 from aiohttp import web
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from structlog.testing import capture_logs
 
 from kvnode import limits
@@ -135,7 +137,7 @@ async def test_jwt_without_a_kid_is_not_tried_against_every_key(ruled, serve, mo
     assert "needs a kid" in (await login(ruled, jwt.encode({}, KEY, "ES256"))).text
 
 
-async def test_concurrent_logins_propose_one_entry_each(ruled):
+async def test_concurrent_logins_do_not_invalidate_each_others_proposals(ruled):
     await prepare(ruled, CONFIG)
     body = json.dumps({"AuthMethod": "m", "BearerToken": signed()}).encode()
 
@@ -147,4 +149,17 @@ async def test_concurrent_logins_propose_one_entry_each(ruled):
 
     before = len(ruled.node.replica.commands)
     assert set(await asyncio.gather(*[log_in() for _ in range(20)])) == {b"HTTP/1.1 200 OK\r\n"}
-    assert len(ruled.node.replica.commands) - before == 20
+    assert len(ruled.node.replica.commands) - before <= 20
+
+
+async def test_key_of_another_type_is_skipped(ruled):
+    keys = [rsa.generate_private_key(65537, 2048), ed25519.Ed25519PrivateKey.generate(), KEY]
+    encoding = serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+    pems = [key.public_key().public_bytes(*encoding).decode() for key in keys]
+    for order in (pems, pems[::-1]):
+        await ruled.make(
+            "auth-method", Name="m", Type="jwt", Config=CONFIG | {"JWTValidationPubKeys": order}
+        )
+        await ruled.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
+        for key, algorithm in zip(keys, ("RS256", "EdDSA", "ES256"), strict=True):
+            assert (await login(ruled, signed(key, algorithm))).status == 200

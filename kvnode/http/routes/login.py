@@ -25,10 +25,9 @@ from kvnode.acl.documents import (
     Grants,
     Token,
     from_row,
-    token_rows,
 )
 from kvnode.auth import bindings
-from kvnode.auth.authenticator import Authenticator, LoginQueue, config_of
+from kvnode.auth.authenticator import Authenticator, config_of
 from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.method_config import METHOD_TYPES, validate_config, without_credentials
 from kvnode.errors import BadRequest, LevelTooLow, PermissionDenied
@@ -39,8 +38,6 @@ from kvnode.http.acl import bodies
 from kvnode.http.acl.rows import (
     AclRows,
     Change,
-    at,
-    ended,
     new_token,
     replacing,
     rows_of,
@@ -48,7 +45,8 @@ from kvnode.http.acl.rows import (
 )
 from kvnode.http.acl.selectors import parse_selector
 from kvnode.http.acl.shown import binding_rule_json, method_json, token_json
-from kvnode.http.completion import catch_up, wait_for
+from kvnode.http.acl.token_writer import TokenWriter
+from kvnode.http.completion import catch_up
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Refusal, Response, json_answer
 from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
@@ -57,9 +55,8 @@ from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
 from kvnode.http.router import Route
 from kvnode.levels import release_of
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import AclRow, AclWrite, read_acl_index
+from kvnode.store.acl import AclRow
 from kvnode.store.engine import Engine
-from kvnode.store.results import Refused
 
 _WRITE: Final = (PRETTY, DC)
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this method.")
@@ -88,8 +85,7 @@ class LoginRoutes:
         self._rows = AclRows(replica)
         self._access = access
         self._authenticator = Authenticator()
-        self._commits = LoginQueue(1)
-        """Each login changes the ACL index, so all but one of several concurrent proposals would fail."""
+        self._tokens = TokenWriter(replica)
         self._datacenter = settings.datacenter
 
     def routes(self) -> tuple[Route, ...]:
@@ -119,13 +115,16 @@ class LoginRoutes:
             name = bodies.limited_text(members, "AuthMethod", limits.ACL_NAME)
             bearer = bodies.limited_text(members, "BearerToken", limits.BEARER_TOKEN)
             description = _login_description(members)
+        secret = str(uuid.uuid4())
+        blank = new_token(secret)._replace(description=description)
         try:
             while True:
-                verified = await self._verify(name, bearer)
-                async with self._commits.slot():
-                    response = await self._commit(request, verified, description)
-                if response is not None:
-                    return response
+                login = await self._verify(name, bearer)
+                token = await self._tokens.write(partial(self._grant, blank, login))
+                if token is not None:
+                    variables = login.identity.variables
+                    self._access.audit.logged_in(request.caller, token.row_id, name, variables)
+                    return json_answer(token_json(self._replica.store.engine, token, secret))
         except PermissionDenied as denied:
             self._access.audit.login_failed(request.caller, name, denied)
             raise
@@ -144,35 +143,19 @@ class LoginRoutes:
         found = await self._authenticator.compute(partial(_evaluate, method, rules, identity))
         return _VerifiedLogin(method, rules, identity, found)
 
-    async def _commit(
-        self, request: Request, login: _VerifiedLogin, description: str
-    ) -> Response | None:
-        """Store the token of a login. Return None if its method or rules have changed meanwhile."""
-        secret, name = str(uuid.uuid4()), login.method.row_id
-        while True:
-            engine = self._replica.store.engine
-            current = find(engine, AuthMethod, name), binding_rule_rows(engine, name)
-            if current != (login.method, login.rules):
-                return None
-            token = self._grant(new_token(secret)._replace(description=description), login)
-            removals = tuple(ended(engine, datetime.now(UTC), token.row_id))
-            command = AclWrite(read_acl_index(engine.get), tuple(token_rows(token)), removals)
-            result = await wait_for(partial(self._replica.write, command))
-            if not isinstance(result.value, Refused):
-                variables = login.identity.variables
-                self._access.audit.logged_in(request.caller, token.row_id, name, variables)
-                engine = self._replica.store.engine
-                return json_answer(token_json(engine, at(token, result.index), secret))
-            await catch_up(self._replica)
-
-    def _grant(self, token: Token, login: _VerifiedLogin) -> Token:
-        """Give a token the rights and the lifetime of a login.
+    def _grant(self, token: Token, login: _VerifiedLogin, engine: Engine) -> Token | None:
+        """Give a token the rights and lifetime of a login. Return None if the method or its rules changed.
 
         Raises:
             PermissionDenied: The binding rules give it nothing.
             LimitError: They give it too much.
         """
-        engine, method = self._replica.store.engine, login.method
+        method, name = login.method, login.method.row_id
+        if (find(engine, AuthMethod, name), binding_rule_rows(engine, name)) != (
+            method,
+            login.rules,
+        ):
+            return None
         grants, roles = bindings.resolve(engine, login.bindings, self._datacenter)
         if grants == Grants() and not roles:
             raise PermissionDenied(lacks="a binding rule")
