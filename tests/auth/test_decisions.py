@@ -8,6 +8,8 @@ import json
 import pytest
 
 from kvnode.store.acl import read_acl_index
+from kvnode.store.locks import SessionCreate
+from kvnode.store.records import RELEASE
 from tests.acl.conftest import MANAGEMENT
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.conformance.conftest import consul
@@ -172,3 +174,22 @@ async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
     assert len(listed.json) == 2
     assert int(listed.index) > index
     assert read_acl_index(get) == index
+
+
+async def test_renewal_is_authorized_on_a_node_that_does_not_know_the_session_yet(start) -> None:
+    ruled = await start_with_acls(start)
+    secret, replica = await secret_for(ruled, WRITER), ruled.node.replica
+    session = "33333333-3333-4333-8333-333333333333"
+    path = f"/v1/session/renew/{session}"
+    assert (await ruled.ask("PUT", path, secret=secret)).status == 404
+    read = replica.read
+
+    def catch_up(consistency, done) -> None:
+        if replica.store.session(session) is None:
+            command = SessionCreate(session, "", "kvnode-0", 0, RELEASE, "", 0, (), ())
+            replica.write(command, lambda *_: None)
+        read(consistency, done)
+
+    replica.read = catch_up
+    assert (await ruled.ask("PUT", path, secret=secret)).status == 403
+    assert (await ruled.ask("PUT", path)).status == 200

@@ -10,6 +10,7 @@ from typing import Any, Final
 from kvnode import limits
 from kvnode.acl.commands import Need
 from kvnode.acl.rules import Access
+from kvnode.errors import PermissionDenied
 from kvnode.go_json import Members, load
 from kvnode.go_text import INT64_MAX, format_duration, parse_duration_ns
 from kvnode.http.context import HttpSettings
@@ -20,7 +21,7 @@ from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, json_answer
 from kvnode.http.needs import by_data
 from kvnode.http.operations import SESSIONS, Ask, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import BLOCKING, DC, IDEMPOTENCY_KEY, PRETTY, READING
-from kvnode.http.query import Options
+from kvnode.http.query import NO_OPTIONS, Options
 from kvnode.http.registry.members import SESSION, FieldChecker
 from kvnode.http.router import Route
 from kvnode.http.session_ids import canonical
@@ -87,7 +88,7 @@ class SessionRoutes:
             lambda result: json_answer(True, head=_INDEX_HEAD % result.index),
         )
 
-    def renew(self, request: Request) -> Ask:
+    def renew(self, request: Request) -> Ask | Read:
         """Restart a session's TTL; 404 when it has ended."""
         session_id, shown = _named(request)
 
@@ -96,7 +97,11 @@ class SessionRoutes:
                 raise Refusal(404, f"Session id '{shown}' not found")
             return Response(200, VARY + JSON_TYPE, b"[%b]" % session_json(session))
 
-        return Ask(lambda replica, done: replica.renew_session(session_id, done), renewed)
+        renewal = Ask(lambda replica, done: replica.renew_session(session_id, done), renewed)
+        if self._settings.acl_enabled and not _is_known(request, session_id):
+            # The leader may know a session that this node does not, so authorize again after catching up.
+            return Read(NO_OPTIONS, lambda *_: renewal)
+        return renewal
 
     def info(self, request: Request) -> Read:
         """Read one session: an array of one, or of none."""
@@ -164,6 +169,14 @@ def _named(request: Request) -> tuple[str, str]:
     if not shown:
         raise Refusal(400, "Missing session")
     return canonical(shown), shown
+
+
+def _is_known(request: Request, session_id: str) -> bool:
+    """Whether this node already has both the request's token and the session."""
+    try:
+        return request.store().session(session_id) is not None
+    except PermissionDenied:
+        return False
 
 
 def _owner(request: Request, store: Store) -> Iterator[Need]:
