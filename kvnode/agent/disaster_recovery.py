@@ -269,7 +269,9 @@ class _BlockingJournal:
 
     def __init__(self, core: JournalCore) -> None:
         self._core = core
-        self.pending = 0
+
+    def pending(self) -> int:
+        return 0
 
     def save(
         self,
