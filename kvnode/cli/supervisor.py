@@ -263,15 +263,15 @@ async def _start(plan: Plan, ordinal: int, *, to_files: bool) -> asyncio.subproc
             stderr=log,
             # A terminal's Ctrl-C must reach this process alone: to a node a second signal means "at once".
             start_new_session=True,
-            preexec_fn=_die_with_parent,
+            preexec_fn=die_with_parent,
         )
     finally:
         if log is not None:
             log.close()
 
 
-def _die_with_parent() -> None:
-    """Ask Linux for a SIGTERM when the supervisor dies, whatever killed it; elsewhere do nothing."""
+def die_with_parent() -> None:
+    """Ask Linux for a SIGTERM when the parent process dies, whatever killed it; elsewhere do nothing."""
     if sys.platform == "linux":
         pr_set_pdeathsig = 1
         ctypes.CDLL(None).prctl(pr_set_pdeathsig, signal.SIGTERM)

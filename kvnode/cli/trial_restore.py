@@ -19,6 +19,7 @@ from uuid import uuid4
 from kvnode.archive import open_container
 from kvnode.archive import state as records
 from kvnode.archive.state import Reader
+from kvnode.cli.supervisor import die_with_parent
 from kvnode.client import KvnodeClient
 from kvnode.errors import KvnodeError
 
@@ -108,7 +109,7 @@ def throw_away_cluster(folder: Path) -> Iterator[tuple[str, str]]:
                 f"--upload-bytes-max={_BYTES_MAX}", "--acl-enabled", "--acl-default-policy=deny",
             ],
             stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, cwd=folder,
-            env=environment,
+            env=environment, preexec_fn=die_with_parent,  # it makes one system call
         )  # fmt: skip
     try:
         yield _address(node, log), secret
