@@ -18,6 +18,7 @@ This module imports nothing from kvnode, so every layer can use it.
 
 from __future__ import annotations
 
+import sys
 from typing import Final, NamedTuple
 
 KIB: Final = 1024
@@ -215,4 +216,4 @@ def as_markdown() -> str:
 
 
 if __name__ == "__main__":
-    print(as_markdown())  # noqa: T201
+    sys.stdout.write(as_markdown() + "\n")

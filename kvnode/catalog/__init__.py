@@ -6,4 +6,7 @@
 ==============  ============================================================================
 
 Both run before an entry is proposed and never when it is applied. The limits are in ``kvnode.limits``.
+
+``validation`` runs on the node that receives a request, while it parses the body. ``growth`` runs on the
+leader, because only the leader knows every write in flight, whichever node received it.
 """
