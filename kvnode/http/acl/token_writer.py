@@ -20,7 +20,7 @@ from kvnode.http.completion import catch_up, wait_for
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
-from kvnode.store.results import Refused
+from kvnode.store.results import Refused, Result
 
 _BATCH_TOKENS_MAX: Final = 50
 """Fewer than ``ended`` examines, so that the removal of expired tokens keeps up."""
@@ -110,7 +110,7 @@ class TokenWriter:
         engine = self._replica.store.engine
         removals = ended(engine, datetime.now(UTC), batch[0][1].row_id)
         command = AclWrite(read_acl_index(engine.get), tuple(rows), tuple(removals))
-        result = await wait_for(partial(self._replica.write, command))
+        result: Result = await wait_for(partial(self._replica.write, command))
         if isinstance(result.value, Refused):
             await catch_up(self._replica)
             return None
