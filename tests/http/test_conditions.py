@@ -24,7 +24,6 @@ async def test_ineffective_condition_is_rejected(start: Start, fast_path: bool) 
         ("PUT", "/v1/txn?cas=0", "cas"),
         ("GET", "/v1/kv/?recurse&filter=x", "filter"),
         ("GET", "/v1/session/list?node=a", "node"),
-        ("GET", "/v1/event/list?service=web", "service"),
         ("GET", "/v1/event/list?filter=x", "filter"),
         ("GET", "/v1/query/q/execute?connect=true", "connect"),
         ("GET", "/v1/health/service/web?sameness-group=g", "sameness-group"),

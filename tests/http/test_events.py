@@ -99,12 +99,11 @@ async def test_an_event_is_listed_by_the_nodes_that_its_filters_fit(
     assert (await names(node) == ["deploy"]) is listed
 
 
-async def test_list_rejects_the_filters_that_consul_documents_but_ignores(node: Node) -> None:
+async def test_filters_of_a_list_are_ignored_as_in_consul(node: Node) -> None:
+    """py-consul sends them and expects the same events."""
     await fire(node, "deploy")
-    assert await names(node, "?service=&dc=x") == ["deploy"]
-    for name in ("node", "service", "tag"):
-        response = await node.wire("GET", f"/v1/event/list?{name}=x")
-        assert (response.status, f'"{name}"' in response.text) == (400, True)
+    assert await names(node, "?service=web&node=other&dc=x") == ["deploy"]
+    assert await names(node, "?tag=x&node=[") == ["deploy"]
 
 
 @pytest.mark.parametrize(

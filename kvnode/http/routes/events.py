@@ -62,6 +62,10 @@ class EventRoutes:
         """Declare them."""
         lists = (
             Parameter("name", "Only events of this name."),
+            *[
+                Parameter(one.name, "No effect, as in Consul; it applies when an event is fired.")
+                for one in _FILTERS
+            ],
             Parameter(
                 "index",
                 "Block until the answer is another one than this X-Consul-Index stands for.",
