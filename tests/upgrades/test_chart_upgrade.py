@@ -63,6 +63,8 @@ def refused(before: list[Object], after: list[Object]) -> Iterator[str]:
             continue  # made anew by each upgrade
         kind, name = found["kind"], found["metadata"]["name"]
         other = now.get((kind, name))
+        if other is None and kind == "Job":
+            continue  # a Job is immutable, so its name has a hash of its pod, which includes the image
         if other is None:
             yield f"{kind} {name} is gone"
             continue
