@@ -335,7 +335,10 @@ class RandomWrites:
         )
         head = {"Name": self._name("method"), "Type": "jwt", "Config": config}
         return head | self._some(
-            Description=self._text(), MaxTokenTTL=self._duration(), TokenLocality="local"
+            Description=self._text(),
+            DisplayName=self._text(),
+            MaxTokenTTL=self._duration(),
+            TokenLocality="local",
         )
 
     def _binding_rule(self) -> dict[str, Any]:
