@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from kvnode.archive import state as kinds
+from kvnode.errors import LevelTooLow
+from kvnode.levels import level_of
 from kvnode.store.kv import KvSet
 from kvnode.store.restore import RestoreFinish
 from tests.archive.archives import ID, SESSION, archive, state
@@ -135,3 +137,29 @@ async def test_a_lower_feature_level_admits_a_partial_restore(
     target.node.replica.write = intruding  # type: ignore[method-assign]
     response = await target.ask("PUT", PATH + "?once=a", await site.save())
     assert (response.status, "may have been added" in response.text) == (409, True)
+
+
+async def test_feature_level_0_names_the_records_that_it_cannot_store(
+    site: Site, new_site: NewSite
+) -> None:
+    await site.fill("old")
+    target = await new_site(0)
+    write = target.node.replica.write
+
+    def at_level_0(command: Any, done: Any) -> None:
+        if level_of(command):
+            done(None, LevelTooLow("a member runs 0.1.0"))
+        else:
+            write(command, done)
+
+    target.node.replica.write = at_level_0  # type: ignore[method-assign]
+    report = await target.restore(await site.save())
+    assert report["ACLs"] == "left out"
+    assert skipped(report) == {
+        "set of ACLs": [],
+        "node": ["old"],
+        "service": ["old/old"],
+        "check": ["old/old"],
+        "prepared query": ["old"],
+    }
+    assert await target.send("GET", "/v1/kv/?keys") == ["old"]

@@ -181,7 +181,7 @@ async def test_the_index_goes_on_above_both(theirs: Wire, ours: Wire) -> None:
         await target("PUT", "/v1/kv/busy", b"after")
         after = (await target("GET", "/v1/kv/busy")).index
         if target is ours:
-            assert former < between < after
+            assert max(known, former) < between < after
         else:
             assert after > max(known, former)
 
