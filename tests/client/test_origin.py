@@ -105,9 +105,7 @@ async def test_a_page_to_log_in_at_is_no_answer() -> None:
 async def test_a_restore_is_done_only_when_the_server_says_nothing() -> None:
     handler, _ = answering(web.Response(text="OK"))
     async with serving(handler) as url, KvnodeClient(url) as kv:
-        with pytest.raises(
-            RemoteProtocolError, match="not the empty answer to a restore, but b'OK'"
-        ):
+        with pytest.raises(RemoteProtocolError, match="not the report of a restore: b'OK'"):
             await kv.restore_snapshot(BytesIO(b"archive"), 7)
 
 

@@ -7,17 +7,27 @@ import json
 import os
 import random
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from kvnode.http.completion import wait_for
+from kvnode.levels import LEVEL
+from kvnode.store.control import RaiseLevel
 from tests.clients.programs import find_consul
 from tests.conformance.wire import Wire
 
 pytestmark = pytest.mark.chaos
 
 PATH = "/v1/snapshot"
+
+
+@pytest.fixture(autouse=True)
+async def current_level(ours: Wire) -> None:
+    """A new cluster starts at the highest feature level."""
+    await wait_for(partial(ours.replica.write, RaiseLevel(LEVEL)))
 
 
 @pytest.fixture
