@@ -61,6 +61,6 @@ def leave_room(settings: HttpSettings, size: int, what: str) -> None:
         free = volume.f_bavail * volume.f_frsize
         if free - size < settings.spool_reserve_bytes:
             raise DiskNearlyFull(
-                f"there is no room for the {what}: it needs at least {-(-size >> 20)} MiB more, "
+                f"there is no room for the {what}: it needs at least {-(-size >> 20)} MiB, "
                 f"{free >> 20} MiB are free, and {settings.spool_reserve_bytes >> 20} MiB must stay free"
             )

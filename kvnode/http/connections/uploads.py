@@ -54,6 +54,7 @@ class Uploads:
         try:
             file = await _spooled(open_spool, settings.spool_dir)
             try:
+                await _spooled(leave_room, settings, length or 0, "upload")
                 yield Upload(file, await self._fill(request, file))
             finally:
                 await close_spool(file)
