@@ -217,29 +217,39 @@ def test_foreign_key_with_an_empty_segment_does_not_break_the_listing(
     assert (folder / key).exists()
 
 
-def test_private_ca_is_named_in_the_error_and_can_be_trusted(
+@pytest.fixture
+def private_ca(
     run: Run, storage: tuple[str, Path], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+) -> Iterator[bytes]:
+    """Serve the storage over TLS, and yield the certificate of the CA that nothing trusts yet."""
     ca = authority.make_ca("private CA")
     server = authority.make_certificate(ca, "s3", ["127.0.0.1"])
     (tmp_path / "server.pem").write_bytes(server.cert + server.key)
-    (tmp_path / "private.crt").write_bytes(ca.cert)
-    (tmp_path / "empty.crt").touch()
     with S3Proxy(storage[0], tmp_path / "server.pem") as proxy:
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://127.0.0.1:{proxy.server_port}")
-        rejected = run("inspect", "--timeout", "0.5", "s3://backups/tls.snap")
-        assert "TLS certificate was rejected (UnknownIssuer)" in rejected.stderr
-        assert "AWS_CA_BUNDLE" in rejected.stderr
-        for name, problem in (("missing.crt", "cannot read"), ("empty.crt", "no PEM certificate")):
-            monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / name))
-            assert problem in run("save", "s3://backups/tls.snap").stderr
-        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "private.crt"))
-        done = run("save", "s3://backups/tls.snap")
-        assert done.exit_code == 0, done.output
+        yield ca.cert
+
+
+def test_private_ca_is_named_in_the_error_and_can_be_trusted(
+    run: Run, private_ca: bytes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "private.crt").write_bytes(private_ca)
+    (tmp_path / "empty.crt").touch()
+    rejected = run("inspect", "--timeout", "1", "s3://backups/tls.snap")
+    assert "TLS certificate was rejected (UnknownIssuer)" in rejected.stderr
+    assert "AWS_CA_BUNDLE" in rejected.stderr
+    for name, problem in (("missing.crt", "cannot read"), ("empty.crt", "no PEM certificate")):
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / name))
+        assert problem in run("save", "s3://backups/tls.snap").stderr
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "private.crt"))
+    done = run("save", "s3://backups/tls.snap")
+    assert done.exit_code == 0, done.output
 
 
 @pytest.mark.slow
-def test_the_jobs_of_the_chart(run: Run, start: Callable[..., Node], tmp_path: Path) -> None:
+def test_the_jobs_of_the_chart(
+    run: Run, private_ca: bytes, start: Callable[..., Node], tmp_path: Path
+) -> None:
     """Backup, with a restore for a trial; then a new cluster begins with the newest one, once.
 
     The answer to that restore is lost, and a key was changed before the Job looks again.
@@ -249,6 +259,7 @@ def test_the_jobs_of_the_chart(run: Run, start: Callable[..., Node], tmp_path: P
     environment = os.environ | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "S3_URL": url, "KEEP": "2", "KEEP_DAYS": "30", "VERIFY": "true", "SNAPSHOT": url,
+        "S3_CA_CERT": private_ca.decode(), "TIMEOUT": "300", "TMPDIR": str(tmp_path),
     }  # fmt: skip
 
     def job(name: str) -> str:
