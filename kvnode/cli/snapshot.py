@@ -132,6 +132,7 @@ def save(
     if (keep or keep_days) and (remote is None or not remote.is_folder):
         fail("--keep and --keep-days are for a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
+    saved = file
     with _whole_file(directory) as part:
         with progress("saving", None, in_bytes=True) as advance:
 

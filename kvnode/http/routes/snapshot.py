@@ -14,7 +14,6 @@ import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import closing
-from functools import partial
 from typing import IO, Final, TypeVar
 
 import structlog
@@ -204,7 +203,7 @@ class SnapshotRoutes:
         if self._replica.store.engine is not engine:
             raise NotNow(_REPLACED)
         try:
-            return await _in_thread(partial(next, chunks, None), threading.Event())
+            return await _in_thread(lambda: next(chunks, None), threading.Event())
         except InvariantBroken as error:
             if self._replica.store.engine is engine:
                 raise
