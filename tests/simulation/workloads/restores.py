@@ -17,6 +17,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from kvnode.errors import KvnodeError
+from kvnode.levels import level_of
 from kvnode.store.acl import read_acl_index, read_acl_rows
 from kvnode.store.commands import Command
 from kvnode.store.engine import Row
@@ -69,7 +70,12 @@ class Restores(Workload):
         if job is None and rng.random() < 0.25:
             job = self._jobs[client.name] = self._new_job(client)
         dice = rng.random()
-        if job is not None and dice < 0.8:
+        # A released version would not propose a command that it does not know.
+        if (
+            job is not None
+            and dice < 0.8
+            and (node.build.is_current or not level_of(job.commands[-1]))
+        ):
             self._go_on(client, node, job)
         elif dice < 0.9:
             self.bench.read(client, node, "list g/", _whole, _ignore)
