@@ -25,6 +25,10 @@ _UNITS_NS = {
 _SMALL_UNITS = (("ms", 10**6), ("µs", 10**3), ("ns", 1))
 _TERM = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
 
+TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
+FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
+"""What ``strconv.ParseBool`` takes."""
+
 
 def quote(value: str) -> str:
     """Quote as ``strconv.Quote`` does, near enough for an error text."""

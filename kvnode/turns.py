@@ -8,14 +8,24 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Final
+from collections.abc import Callable
+from typing import Final, Protocol
 from weakref import WeakKeyDictionary
 
-from kvnode.ports import Scheduler
 from kvnode.store.steps import Steps
 
 _LEAST: Final = 1 / 6
 """The part of its share that a kind has however late it comes."""
+
+
+class Loop(Protocol):
+    """The part of an event loop that sliced work needs. The simulator provides its own."""
+
+    def time(self) -> float:
+        """Return the monotonic time in seconds."""
+
+    def call_soon(self, callback: Callable[[], object], /) -> object:
+        """Run a callback in the next iteration."""
 
 
 class _Turn:
@@ -31,7 +41,7 @@ class _Turn:
         self.is_over = True
 
 
-_TURNS: Final[WeakKeyDictionary[Scheduler, _Turn]] = WeakKeyDictionary()
+_TURNS: Final[WeakKeyDictionary[Loop, _Turn]] = WeakKeyDictionary()
 """The newest of each loop: whatever runs there takes the same time away."""
 
 
@@ -44,7 +54,7 @@ class Share:
 
     __slots__ = ("_asked", "_at_least", "_loop", "_turn", "_turn_s", "_until")
 
-    def __init__(self, turn_s: float, loop: Scheduler | None = None, *, at_least: int = 1) -> None:
+    def __init__(self, turn_s: float, loop: Loop | None = None, *, at_least: int = 1) -> None:
         """Let new work begin for ``turn_s`` seconds of each turn, and ``at_least`` pieces however late.
 
         Without ``loop`` it is the running one.
@@ -89,7 +99,7 @@ class Backlog:
 
     __slots__ = ("_is_due", "_loop", "_share", "_waiting")
 
-    def __init__(self, turn_s: float, loop: Scheduler | None = None) -> None:
+    def __init__(self, turn_s: float, loop: Loop | None = None) -> None:
         """See ``Share``; with 0 a turn takes one step."""
         self._loop = loop
         self._share = Share(turn_s, loop)

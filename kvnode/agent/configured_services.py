@@ -20,9 +20,9 @@ from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow
 from kvnode.http.completion import wait_for
-from kvnode.http.messages import Refusal
 from kvnode.http.registry import registration_bodies as bodies
 from kvnode.http.registry.members import NO_SCRIPTS
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands import check_command
 from kvnode.store.registry import Deregister, Register

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.commands import (
@@ -30,24 +30,43 @@ from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.freshness import AclFreshness
 from kvnode.auth.scope import idempotency_scope
 from kvnode.errors import BadRequest, PermissionDenied
-from kvnode.http.context import HttpSettings
-from kvnode.http.operations import ChangedSince, Listing, Watch
-from kvnode.http.query import parse_options
 from kvnode.limits import HIDDEN_RANGES, LimitError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import Permitted, read_acl_index
 from kvnode.store.commands import Command
 from kvnode.store.idempotency import SCOPE_LEVEL, Idempotent
 from kvnode.store.results import Result
-from kvnode.store.store import Store
 from kvnode.store.txn import HIDDEN_LEVEL, Txn, Verb
 
 _CACHED_TOKENS_MAX: Final = 10_000
 
 
-def secret_of(query: bytes, in_headers: str) -> str:
-    """Return the secret that a request shows: in its query before those in its headers, as in Consul."""
-    return (parse_options(query).first("token") if b"token=" in query else "") or in_headers
+class AclSettings(Protocol):
+    """The settings that ACL enforcement depends on."""
+
+    @property
+    def datacenter(self) -> str:
+        """The datacenter's name, which decides whether a policy applies."""
+
+    @property
+    def acl_default_policy(self) -> str:
+        """``allow``, ``warn`` or ``deny``."""
+
+    @property
+    def acl_enable_key_list_policy(self) -> bool:
+        """Whether listing keys requires the ``list`` permission."""
+
+    @property
+    def acl_audit(self) -> str:
+        """Which events the audit log records."""
+
+    @property
+    def acl_default_token(self) -> str:
+        """The secret that applies to requests without a token."""
+
+    @property
+    def acl_initial_management(self) -> str:
+        """The secret of the management token that has no stored record."""
 
 
 class _Resolved(NamedTuple):
@@ -66,7 +85,7 @@ class AccessControl:
     def __init__(
         self,
         replica: ReplicaFacade,
-        settings: HttpSettings,
+        settings: AclSettings,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Begin with an empty token cache."""
@@ -150,23 +169,9 @@ class AccessControl:
 
     # -- what it may do -------------------------------------------------------------------------------
 
-    def store(self, secret: str) -> Store:
+    def store(self, secret: str) -> SeenStore:
         """Return the store as the owner of a secret may see it."""
         return self._find(secret).store
-
-    def watch(self, secret: str, watch: Watch) -> Watch:
-        """Return a watch that is woken by everything, and sees only what its owner may see."""
-
-        def has_news(_whole: Store, changed_since: ChangedSince) -> bool | Listing:
-            store = self._find(secret).store
-
-            def seen_since(index: int, prefix: bytes) -> bool | None:
-                """Know nothing where a key is hidden: its changes would count."""
-                return changed_since(index, prefix) if store.sees_below(prefix) else None
-
-            return watch.has_news(store, seen_since)
-
-        return watch._replace(has_news=has_news, patient=True)
 
     def check(self, caller: Caller, needs: Iterable[Need]) -> None:
         """Authorize the permissions that a route declares, and write them to the audit log.

@@ -12,7 +12,7 @@ from collections.abc import Set as AbstractSet
 from typing import Final
 from urllib.parse import unquote_plus
 
-from kvnode.http.golang import FALSE
+from kvnode.go_text import FALSE
 from kvnode.http.query import parse_options
 
 _SELECTORS: Final = frozenset(

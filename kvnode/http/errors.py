@@ -16,7 +16,8 @@ from kvnode.auth.freshness import StaleAcls
 from kvnode.go_text import quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import Gate
-from kvnode.http.messages import RETRY_AFTER, Refusal, Response, json_answer, own_text, text
+from kvnode.http.messages import RETRY_AFTER, Response, json_answer, own_text, text
+from kvnode.net.api_error import Refusal
 from kvnode.store.commands import Command
 from kvnode.store.extensions import KvCopy
 from kvnode.store.results import RefusalReason, Refused

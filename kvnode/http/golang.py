@@ -1,14 +1,10 @@
-"""Query strings and truth values, as Go reads and writes them."""
+"""Parses and encodes query strings as Go does."""
 
 from __future__ import annotations
 
 from urllib.parse import quote_plus
 
 from kvnode.http.paths import unquote
-
-TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
-FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-"""What ``strconv.ParseBool`` takes."""
 
 
 def parse_query(raw: bytes) -> dict[str, list[str]]:

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Final
 
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Refusal
+from kvnode.net.api_error import Refusal
 from kvnode.store.commands import Command
 from kvnode.store.idempotency import FINGERPRINT_BYTES, IDEMPOTENCY_KEY_BYTES_MAX, Idempotent
 

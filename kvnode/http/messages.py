@@ -64,15 +64,6 @@ Respond = Callable[[Response], None]
 """Takes the answer; called exactly once."""
 
 
-class Refusal(Exception):
-    """A request that cannot be done. A handler raises it, and ``errors.refuse`` makes it an answer."""
-
-    def __init__(self, status: int, message: str) -> None:
-        """Take Consul's status and text."""
-        super().__init__(message)
-        self.status = status
-
-
 def header_pairs(head: bytes) -> list[tuple[str, str]]:
     """Split ready header lines into names and values."""
     lines = head.decode("latin-1").split("\r\n")

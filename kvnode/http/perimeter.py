@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvnode.config import Config
-from kvnode.http.messages import Refusal
+from kvnode.net.api_error import Refusal
 
 UI_HEADER: Final = "X-Kvnode-UI"
 """Sent by the web UI. A page of another origin cannot set it without a CORS preflight."""

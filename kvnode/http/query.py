@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from kvnode.go_text import parse_duration_ns, parse_uint, quote
 from kvnode.http.golang import parse_query
-from kvnode.http.messages import Refusal
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency
 
 _ENTERPRISE_HEADERS = (("X-Consul-Namespace", "Namespaces"), ("X-Consul-Partition", "Partitions"))
@@ -167,3 +167,8 @@ NO_OPTIONS = Options({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S,
 """What an empty query means."""
 LOCAL = NO_OPTIONS._replace(consistency=Consistency.STALE, effective=b"stale")
 """This node's own state, as it is."""
+
+
+def secret_of(query: bytes, in_headers: str) -> str:
+    """Return the secret that a request shows: in its query before those in its headers, as in Consul."""
+    return (parse_options(query).first("token") if b"token=" in query else "") or in_headers

@@ -23,16 +23,18 @@ from kvnode.http.blocking import Blocking, Parked
 from kvnode.http.bodies import Stream
 from kvnode.http.completion import given, wait_for
 from kvnode.http.context import HttpSettings
+from kvnode.http.filtered_watch import filtered_watch
 from kvnode.http.guarded_streams import while_allowed
 from kvnode.http.idempotency import Stamp
 from kvnode.http.key_lists import UNREADABLE, Wanted
 from kvnode.http.lists import Listed, Lists
-from kvnode.http.messages import VARY, Refusal, Respond, Response, prettified
+from kvnode.http.messages import VARY, Respond, Response, prettified
 from kvnode.http.needs import OPERATOR_WRITE, anybody
 from kvnode.http.operations import Ask, Found, Listing, Operation, Read, Request, Write
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
 from kvnode.http.query import LOCAL, Options, refuse_namespace
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.store.acl import RULES_CHANGED
@@ -232,7 +234,7 @@ class Runner:
             watch = operation.watch
             if watch is not None:
                 if self._access is not None:
-                    watch = self._access.watch(caller.secret, watch)
+                    watch = filtered_watch(self._access, caller.secret, watch)
                 return self._blocking.start(operation.options, watch, done, caller.secret)
             self._replica.read(operation.options.consistency, done)
         elif isinstance(operation, Write):

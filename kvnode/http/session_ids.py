@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from kvnode.http.messages import Refusal
 from kvnode.http.query import Options
+from kvnode.net.api_error import Refusal
 from kvnode.store.records import SESSION_ID_CHARACTERS
 
 _NOT_HEX = re.compile("[^0-9a-fA-F]")

@@ -27,8 +27,8 @@ from kvnode.acl.seen import SeenStore
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
 from kvnode.http.acl import bodies, rows
-from kvnode.http.messages import Refusal
 from kvnode.http.operations import Request
+from kvnode.net.api_error import Refusal
 from kvnode.store.acl import AclPut, AclWrite, read_acl_rows
 from tests.acl.conftest import Ruled
 from tests.http.fake_replica import FakeReplica

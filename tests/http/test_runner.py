@@ -6,9 +6,10 @@ import asyncio
 from collections.abc import Callable
 
 from kvnode.http import HttpSettings
-from kvnode.http.messages import Refusal, Response
+from kvnode.http.messages import Response
 from kvnode.http.operations import Write
 from kvnode.http.runner import Runner
+from kvnode.net.api_error import Refusal
 from kvnode.store.kv import KvSet
 from kvnode.store.results import Result
 from kvnode.store.steps import Steps

@@ -16,8 +16,8 @@ from kvnode.acl.documents import KINDS, MANAGEMENT_ID, Grants, Policy, Role, Tok
 from kvnode.acl.templates import ALLOWED_CHARACTERS, is_identity_name, template_variable
 from kvnode.go_json import Members, load
 from kvnode.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
-from kvnode.http.messages import Refusal
 from kvnode.http.operations import Request
+from kvnode.net.api_error import Refusal
 from kvnode.store.acl import read_acl_row
 from kvnode.store.engine import Engine
 

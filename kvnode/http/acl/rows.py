@@ -31,10 +31,11 @@ from kvnode.errors import PermissionDenied
 from kvnode.http.acl.bodies import stamp
 from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.items import Document, Items
-from kvnode.http.messages import Refusal, Response, dump_json, json_answer
+from kvnode.http.messages import Response, dump_json, json_answer
 from kvnode.http.needs import ACL_WRITE
 from kvnode.http.operations import REGISTRY, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.query import NO_OPTIONS, Options
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine

@@ -17,7 +17,6 @@ from multidict import CIMultiDict
 
 from kvnode.errors import KvnodeError, LimitExceeded
 from kvnode.http import errors
-from kvnode.http.access import secret_of
 from kvnode.http.bodies import Stream, Upload
 from kvnode.http.clients import ClientLimits
 from kvnode.http.connections.batches import Batches, may_wait
@@ -36,12 +35,14 @@ from kvnode.http.connections.streams import Streams
 from kvnode.http.connections.uploads import Uploads, go_on, receiving
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import LARGE_ANSWER_BYTES, LINGER_S, Gate
-from kvnode.http.messages import TEXT_TYPE, Refusal, Response, denying, encode, header_pairs
+from kvnode.http.messages import TEXT_TYPE, Response, denying, encode, header_pairs
 from kvnode.http.operations import Request
 from kvnode.http.perimeter import Perimeter
+from kvnode.http.query import secret_of
 from kvnode.http.recorder import Recorder
 from kvnode.http.router import Match, Router
 from kvnode.http.runner import Runner
+from kvnode.net.api_error import Refusal
 from kvnode.turns import Share
 
 SERVER = "kvnode"

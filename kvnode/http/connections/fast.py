@@ -20,7 +20,6 @@ from typing import Final, cast
 from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
 from kvnode.errors import Overloaded
 from kvnode.http import errors, idempotency
-from kvnode.http.access import secret_of
 from kvnode.http.blocking import Parked
 from kvnode.http.clients import ClientLimits, address_of
 from kvnode.http.connections.app import FullConnection
@@ -40,7 +39,7 @@ from kvnode.http.gate import LARGE_ANSWER_BYTES, LINGER_S, Gate
 from kvnode.http.messages import Response, denying, encode, encode_head, prettified
 from kvnode.http.paths import resolve
 from kvnode.http.perimeter import Perimeter
-from kvnode.http.query import parse_options
+from kvnode.http.query import parse_options, secret_of
 from kvnode.http.recorder import Recorder
 from kvnode.http.router import Router
 from kvnode.http.routes import health, kv

@@ -19,7 +19,7 @@ from kvnode.http import errors
 from kvnode.http.bodies import Upload, close_spool, leave_room, open_spool
 from kvnode.http.context import HttpSettings
 from kvnode.http.gate import Gate
-from kvnode.http.messages import Refusal
+from kvnode.net.api_error import Refusal
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -11,18 +11,11 @@ from kvnode.acl.commands import Need, to_read
 from kvnode.acl.rules import Access
 from kvnode.acl.seen import may_see, unfiltered_registry
 from kvnode.http.items import ARRAY, PRETTY_ARRAY, Body
-from kvnode.http.messages import (
-    JSON_TYPE,
-    TEXT_TYPE,
-    VARY,
-    Refusal,
-    Response,
-    dump_json,
-    json_answer,
-)
+from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response, dump_json, json_answer
 from kvnode.http.operations import Listing, Request
 from kvnode.http.registry.filters import Filter
 from kvnode.http.registry.registry_json import agent_check_json, agent_service_json
+from kvnode.net.api_error import Refusal
 from kvnode.store.registry_reads import Registry
 from kvnode.store.registry_records import (
     CRITICAL,

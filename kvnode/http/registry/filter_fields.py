@@ -11,8 +11,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
-from kvnode.go_text import INT64_MAX, quote
-from kvnode.http.golang import FALSE, TRUE
+from kvnode.go_text import FALSE, INT64_MAX, TRUE, quote
 
 
 class Kind(Enum):

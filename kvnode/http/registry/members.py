@@ -15,8 +15,8 @@ from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
 from kvnode.go_text import quote
-from kvnode.http.messages import Refusal
 from kvnode.limits import UNKNOWN_FIELDS
+from kvnode.net.api_error import Refusal
 
 ALIKE: Final = 0.75
 """The ``difflib`` ratio from which a name counts as a typo: ``Val`` for ``Value``, ``Tag`` for ``Tags``."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from kvnode import limits
 from kvnode.go_json import Members, load
 from kvnode.go_text import parse_duration_ns
-from kvnode.http.messages import Refusal
 from kvnode.http.registry.members import QUERY, FieldChecker
+from kvnode.net.api_error import Refusal
 from kvnode.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, Query
 
 

@@ -16,9 +16,9 @@ from kvnode import limits
 from kvnode.catalog.validation import validate
 from kvnode.go_json import Members, load
 from kvnode.go_text import parse_duration_ns
-from kvnode.http.messages import Refusal
 from kvnode.http.registry import members as known
 from kvnode.http.registry.members import FieldChecker
+from kvnode.net.api_error import Refusal
 from kvnode.store.registry import Deregister, Register
 from kvnode.store.registry_records import (
     CRITICAL,

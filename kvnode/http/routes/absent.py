@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.http.messages import VARY, Refusal, Response, json_answer
+from kvnode.http.messages import VARY, Response, json_answer
 from kvnode.http.needs import anybody
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, Parameter
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 
 _ACL_PARTS: Final = frozenset(
     b"auth-method auth-methods authorize binding-rule binding-rules bootstrap clone create destroy info "

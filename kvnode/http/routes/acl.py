@@ -43,7 +43,7 @@ from kvnode.http.acl import bodies
 from kvnode.http.acl.rows import AclRows, Change, at, ended, new_token, replacing, rows_of
 from kvnode.http.acl.shown import expansion_json, policy_json, role_json, token_json
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Refusal, Response, json_answer
+from kvnode.http.messages import Response, json_answer
 from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
 from kvnode.http.openapi import summary_of
 from kvnode.http.operations import Read, Request
@@ -52,6 +52,7 @@ from kvnode.http.router import Route
 from kvnode.http.routes import templates
 from kvnode.http.routes.absent import disabled
 from kvnode.http.routes.login import LoginRoutes
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import AclPut, read_acl_row
 from kvnode.store.engine import Engine

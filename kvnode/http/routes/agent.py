@@ -27,7 +27,7 @@ from kvnode.http.bodies import Stream
 from kvnode.http.completion import wait_for
 from kvnode.http.context import CONSUL_VERSION, HttpContext
 from kvnode.http.items import Document, Items
-from kvnode.http.messages import TEXT_TYPE, VARY, Refusal, Response, json_answer
+from kvnode.http.messages import TEXT_TYPE, VARY, Response, json_answer
 from kvnode.http.operations import Ask, Listing, Read, Request
 from kvnode.http.parameters import DC, FILTER, FLAG, Parameter
 from kvnode.http.query import LOCAL
@@ -37,6 +37,7 @@ from kvnode.http.registry.registry_json import node_meta
 from kvnode.http.router import Route
 from kvnode.http.routes import host
 from kvnode.levels import RELEASES
+from kvnode.net.api_error import Refusal
 from kvnode.raft.types import Index
 from kvnode.replica.facade import MemberStatus, Status
 from kvnode.store.registry_records import MEMBER_CHECK, MEMBER_SERVICE

@@ -12,10 +12,10 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from kvnode.go_text import FALSE, TRUE
 from kvnode.http.context import HttpSettings
-from kvnode.http.golang import FALSE, TRUE
 from kvnode.http.items import Document, Items
-from kvnode.http.messages import JSON_TYPE, Refusal, Response, json_answer
+from kvnode.http.messages import JSON_TYPE, Response, json_answer
 from kvnode.http.needs import anybody, by_data
 from kvnode.http.operations import REGISTRY, Found, Listing, Read, Request, Watch
 from kvnode.http.parameters import BLOCKING, FILTER, FLAG, PRETTY, Parameter
@@ -31,6 +31,7 @@ from kvnode.http.registry.registry_json import (
 )
 from kvnode.http.router import Route
 from kvnode.http.shared import Shared
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.registry_reads import Instance, Registry
 from kvnode.store.registry_records import (

@@ -22,11 +22,12 @@ from kvnode.acl.seen import unfiltered_registry
 from kvnode.http.context import HttpSettings
 from kvnode.http.items import ARRAY, Body
 from kvnode.http.lists import Listed
-from kvnode.http.messages import Refusal, dump_json, json_answer
+from kvnode.http.messages import dump_json, json_answer
 from kvnode.http.needs import by_data
 from kvnode.http.operations import EVENTS, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import DC, INTEGER, STALE, WAIT, Parameter
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 from kvnode.patterns import PatternBudget, parse_pattern
 from kvnode.store.control import Event, EventFire
 from kvnode.store.registry_reads import Registry

@@ -14,10 +14,10 @@ from urllib.parse import quote_from_bytes
 from kvnode.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.golang import encode_query
-from kvnode.http.messages import Refusal
 from kvnode.http.parameters import FLAG, INTEGER, NUMBER, Parameter
 from kvnode.http.query import Options
 from kvnode.http.session_ids import wanted
+from kvnode.net.api_error import Refusal
 from kvnode.store.commands import Command
 from kvnode.store.extensions import KvAdd, KvCopy
 from kvnode.store.fields import INT64_MIN

@@ -42,12 +42,13 @@ from kvnode.http.bodies import EVENT_STREAM_HEAD, Stream
 from kvnode.http.completion import wait_for
 from kvnode.http.context import HttpSettings
 from kvnode.http.entries import cause_json, entry_json, pair_json
-from kvnode.http.messages import Refusal, dump_json, json_string
+from kvnode.http.messages import dump_json, json_string
 from kvnode.http.needs import by_data
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, FLAG, NUMBER, Parameter
 from kvnode.http.query import Options
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.store.history import Change, Position, check_known
 from kvnode.store.records import decode_key

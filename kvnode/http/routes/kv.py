@@ -22,7 +22,7 @@ from kvnode.http.entries import entry_json, revisions_json, timed_entry_json
 from kvnode.http.golang import encode_query
 from kvnode.http.key_lists import UNREADABLE, IndexOf, Wanted
 from kvnode.http.lists import Listed
-from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Refusal, Response
+from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response
 from kvnode.http.needs import by_data
 from kvnode.http.operations import (
     KEYS,
@@ -51,6 +51,7 @@ from kvnode.http.paths import resolve
 from kvnode.http.query import Options, parse_options, refuse_namespace
 from kvnode.http.router import Route
 from kvnode.http.routes import extensions
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands import Command
 from kvnode.store.extensions import KvCopy

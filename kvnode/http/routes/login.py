@@ -48,12 +48,13 @@ from kvnode.http.acl.shown import binding_rule_json, method_json, token_json
 from kvnode.http.acl.token_writer import TokenWriter
 from kvnode.http.completion import catch_up
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Refusal, Response, json_answer
+from kvnode.http.messages import Response, json_answer
 from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
 from kvnode.http.router import Route
 from kvnode.levels import release_of
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.acl import AclRow
 from kvnode.store.engine import Engine

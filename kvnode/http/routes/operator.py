@@ -19,12 +19,13 @@ from kvnode.http.completion import wait_for
 from kvnode.http.context import CONSUL_VERSION, HttpSettings
 from kvnode.http.items import Document, Items
 from kvnode.http.lists import Listed
-from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, dump_json, json_answer
+from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, json_answer
 from kvnode.http.needs import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.operations import Ask, Listing, Read, Request, Write
 from kvnode.http.parameters import DC, FLAG, INTEGER, Parameter
 from kvnode.http.query import Options
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import (
     ClusterHealth,

@@ -19,13 +19,14 @@ from kvnode.http.acl.rows import AclRows, Change
 from kvnode.http.context import HttpSettings
 from kvnode.http.items import Document, Items
 from kvnode.http.large_bodies import if_large
-from kvnode.http.messages import VARY, Refusal, Response
+from kvnode.http.messages import VARY, Response
 from kvnode.http.needs import by_data
 from kvnode.http.operations import Listing, Read, Request
 from kvnode.http.parameters import BLOCKING, DC, INTEGER, PRETTY, Parameter
 from kvnode.http.registry.query_bodies import check_query, check_template, read_query
 from kvnode.http.registry.registry_json import health_json
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 from kvnode.prepared_queries import (
     Get,
     Query,

@@ -17,12 +17,11 @@ from kvnode.acl.rules import Access
 from kvnode.acl.seen import unfiltered_registry
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.errors import BadRequest
-from kvnode.go_text import quote
+from kvnode.go_text import FALSE, TRUE, quote
 from kvnode.http.context import HttpSettings
-from kvnode.http.golang import FALSE, TRUE
 from kvnode.http.items import Document, Items
 from kvnode.http.large_bodies import if_large
-from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, json_answer
+from kvnode.http.messages import JSON_TYPE, VARY, Response, json_answer
 from kvnode.http.needs import Needs, by_data, named
 from kvnode.http.operations import REGISTRY, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import DC, FILTER, FLAG, PRETTY, WAIT, Parameter
@@ -33,6 +32,7 @@ from kvnode.http.registry.agent_lists import Asked
 from kvnode.http.registry.filter_fields import CHECK, SERVICE, Field
 from kvnode.http.registry.filters import parse_filter
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.commands import Command, check_command
 from kvnode.store.registry import Deregister, Register, UpdateCheck

@@ -17,7 +17,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.entries import session_json
 from kvnode.http.items import Document, Items
 from kvnode.http.large_bodies import if_large
-from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, json_answer, json_string
+from kvnode.http.messages import JSON_TYPE, VARY, Response, json_answer, json_string
 from kvnode.http.needs import by_data
 from kvnode.http.operations import SESSIONS, Ask, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import BLOCKING, DC, IDEMPOTENCY_KEY, PRETTY, READING
@@ -25,6 +25,7 @@ from kvnode.http.query import NO_OPTIONS, Options
 from kvnode.http.registry.members import SESSION, FieldChecker
 from kvnode.http.router import Route
 from kvnode.http.session_ids import canonical
+from kvnode.net.api_error import Refusal
 from kvnode.store.fields import is_session_id
 from kvnode.store.locks import SessionCreate, SessionDestroy
 from kvnode.store.records import DELETE, RELEASE, Session

@@ -42,7 +42,7 @@ from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import Stream, Upload, close_spool, leave_room, open_spool
 from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.context import HttpContext
-from kvnode.http.messages import VARY, Refusal, Response, json_answer
+from kvnode.http.messages import VARY, Response, json_answer
 from kvnode.http.needs import ACL_WRITE
 from kvnode.http.operations import Request
 from kvnode.http.parameters import CONSISTENT, DC, FLAG, NUMBER, Parameter
@@ -50,6 +50,7 @@ from kvnode.http.query import Options
 from kvnode.http.router import Route
 from kvnode.http.runner import read_head
 from kvnode.limits import RESTORE_INDEX_BUMP, LimitError
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.engine import Engine
 from kvnode.store.view import View

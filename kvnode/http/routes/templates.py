@@ -8,11 +8,12 @@ from kvnode.acl.templates import TEMPLATES
 from kvnode.go_text import quote
 from kvnode.http.acl import bodies
 from kvnode.http.acl.shown import policy_json, synthetic_policy
-from kvnode.http.messages import Refusal, Response, json_answer
+from kvnode.http.messages import Response, json_answer
 from kvnode.http.needs import ACL_READ
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, PRETTY
 from kvnode.http.router import Route
+from kvnode.net.api_error import Refusal
 
 _SCHEMA: Final = (
     '{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}'

@@ -22,7 +22,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.entries import entry_json
 from kvnode.http.items import ARRAY, Body, Layout
 from kvnode.http.large_bodies import if_large
-from kvnode.http.messages import JSON_TYPE, VARY, Refusal, Response, dump_json, prettify
+from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, prettify
 from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
 from kvnode.http.query import Options
@@ -31,6 +31,7 @@ from kvnode.http.registry.members import TXN, TXN_KV, TXN_RECORD, FieldChecker
 from kvnode.http.registry.registry_json import Json, check_json, node_json, service_json
 from kvnode.http.router import Route
 from kvnode.http.session_ids import canonical
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReadView
 from kvnode.store.fields import checker
 from kvnode.store.records import KVPair

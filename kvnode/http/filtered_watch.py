@@ -1,0 +1,22 @@
+"""Applies a token's ACLs to the watch of a blocking query."""
+
+from __future__ import annotations
+
+from kvnode.http.access import AccessControl
+from kvnode.http.operations import ChangedSince, Listing, Watch
+from kvnode.store.store import Store
+
+
+def filtered_watch(access: AccessControl, secret: str, watch: Watch) -> Watch:
+    """Return a watch that wakes on every change, but reports only changes that the token may read."""
+
+    def has_news(_unfiltered: Store, changed_since: ChangedSince) -> bool | Listing:
+        store = access.store(secret)
+
+        def visibly_changed_since(index: int, prefix: bytes) -> bool | None:
+            """Return None (unknown) if the prefix has hidden keys, because their changes must not count."""
+            return changed_since(index, prefix) if store.sees_below(prefix) else None
+
+        return watch.has_news(store, visibly_changed_since)
+
+    return watch._replace(has_news=has_news, patient=True)

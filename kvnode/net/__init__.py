@@ -1,0 +1,1 @@
+"""Addresses, socket options, retry backoff and other network helpers that several packages share."""
