@@ -34,7 +34,7 @@ from benchmarks.turns import say
 from benchmarks.waiting import raise_file_limit
 from kvnode import __version__
 from kvnode.errors import KvnodeError, PeerUnreachable
-from kvnode.levels import LEVEL
+from kvnode.feature_levels import LEVEL
 from kvnode.ports import Hello
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.messages import InstallSnapshot, Message

@@ -35,8 +35,8 @@ from kvnode.ports import LogBase
 from kvnode.raft.messages import AppendEntries
 from kvnode.raft.types import Entry, EntryKind, Index, LogId, Membership, NodeId, Term
 from kvnode.replica import codec
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.engine import Engine
-from kvnode.store.kv import KvSet
 from kvnode.store.store import Store
 from kvnode.transport.codec import decode_message, encode_message
 from kvnode.transport.framing import pack_frame, unpack_frame

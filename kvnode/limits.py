@@ -3,7 +3,7 @@
 Each limit is checked before the work that it protects: before parsing, and before an entry is proposed.
 Nothing is checked when an entry is applied, so stored data and logged entries are not affected by a limit
 that was added later. Limits that an operator can configure are settings (``kvnode.config.settings``), and
-limits on messages between nodes are in ``kvnode.bounds``.
+limits on messages between nodes are in ``kvnode.wire_limits``.
 
 To add a limit:
 

@@ -162,7 +162,7 @@ class IdentityRecord(NamedTuple):
     peers: tuple[PeerBoot, ...] = ()
     """The newest process of each member that was heard of (RC-54)."""
     level: int = 0
-    """The highest feature level that these data may be of (``kvnode.levels``)."""
+    """The highest feature level that these data may be of (``kvnode.feature_levels``)."""
     promise_ms: int = 0
     """The longest promise that this node may have given a leader (``kvnode.raft.lease``)."""
 
@@ -280,7 +280,7 @@ class Hello(NamedTuple):
     last_index: int = 0
     """What this process found on its disk when it started (RC-54)."""
     level: int = 0
-    """The highest feature level that this node understands (``kvnode.levels``)."""
+    """The highest feature level that this node understands (``kvnode.feature_levels``)."""
     cluster_level: int = 0
     """The level of the cluster, as far as this node knows."""
     version: str = ""
@@ -328,7 +328,7 @@ class TransportHandler(Protocol):
         """A member of this cluster says that it has removed this incarnation (RC-47): it is our own cluster,
         or any while we belong to none. Called again for every connection that is refused for it.
 
-        Also called when the cluster was recovered from ours and has replaced it (``kvnode.cluster_ids``).
+        Also called when the cluster was recovered from ours and has replaced it (``kvnode.net.cluster_ids``).
         """
         ...
 

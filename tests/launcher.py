@@ -38,7 +38,7 @@ _CLONE_NEWNET: Final = 0x40000000
 _ANSWER_BYTES: Final = 16
 _SHAPING: Final = ("PYTHON", "SSL_", "MALLOC_")
 """Variables that Python, its modules and the C library read when they begin."""
-_READ: Final = ("uvloop", "kvnode.cli.main", "kvnode.cli.agent_command", "kvnode.agent")
+_READ: Final = ("uvloop", "kvnode.cli.main", "kvnode.cli.commands.agent", "kvnode.agent")
 """What nodes would read otherwise, each for itself."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 

@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.addresses import Address, listen_hosts, parse_address
+from kvnode.net.addresses import Address, listen_hosts, parse_address
 
 
 @pytest.mark.parametrize(

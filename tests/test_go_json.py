@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode import limits
-from kvnode.go_json import load
+from kvnode.gocompat.go_json import load
 
 
 @pytest.mark.parametrize(

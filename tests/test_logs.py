@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import structlog
 
-from kvnode.logs import FOLLOWER_LINES_MAX, Logs
+from kvnode.process.logs import FOLLOWER_LINES_MAX, Logs
 
 _LOG = structlog.get_logger("kvnode.test")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.gocompat.regexp import PatternBudget, parse_pattern
 from kvnode.limits import LimitError
-from kvnode.patterns import PatternBudget, parse_pattern
 
 
 @pytest.mark.parametrize(

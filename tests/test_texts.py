@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.texts import decode_text, trim
+from kvnode.text.decoding import decode_text, trim
 
 TEXT = 'a = "ü"\r\n'
 

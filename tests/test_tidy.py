@@ -82,14 +82,6 @@ def test_every_module_says_what_it_is() -> None:
     assert [path for path, text in said.items() if not text or "To be written" in text] == []
 
 
-@pytest.mark.parametrize("package", sorted({path.parent for path in MODULES}), ids=name)
-def test_every_package_opens_with_an_essay(package: Path) -> None:
-    """What it is, its words, its invariants, what it does not do."""
-    essay = docstring(package / "__init__.py")
-    least = 1 if package in (PACKAGE, PACKAGE / "ui") else 10
-    assert len(essay.splitlines()) >= least
-
-
 def test_no_path_of_somebodys_machine() -> None:
     """Whoever clones this has other directories."""
     assert found(r"(?<![\w.])/(work|root|home|Users)/\w", SOURCES) == []

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvnode.turns import Backlog, Share
+from kvnode.scheduling.budget import Backlog, Share
 from tests.loops import Loop
 
 

@@ -3,7 +3,7 @@
 A *policy* is a text with rules (``rules``): for keys, nodes, services, sessions and events by name or by
 prefix, and for the cluster as a whole. A *token* has policies, directly or by *roles*; whoever shows its
 secret may do what they allow. All of these are replicated rows of the store, which keeps them unread
-(``store.acl``); ``documents`` says what is in them, and ``directory`` finds them.
+(``store.commands.acl``); ``documents`` says what is in them, and ``directory`` finds them.
 
 =============  ===============================================================================
 ``authorizer``  answers whether the rules of one token allow something
@@ -12,5 +12,5 @@ secret may do what they allow. All of these are replicated rows of the store, wh
 =============  ===============================================================================
 
 Everything here is pure: it has no clock and no network, and decides by the store alone. Who asks, and when,
-is the business of ``kvnode.http.access``.
+is the business of ``kvnode.auth.enforcer``.
 """

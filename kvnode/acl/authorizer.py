@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Final
 
 from kvnode.acl.rules import Access, Rule
-from kvnode.store.records import successor
+from kvnode.store.encoding.records import successor
 
 _NEVER_BY_DEFAULT: Final = frozenset({"acl"})
 """What ``default_policy = "allow"`` does not allow: it would give everybody the management of tokens."""

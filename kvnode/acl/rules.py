@@ -18,7 +18,7 @@ from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from kvnode.config.hcl import parse_hcl
-from kvnode.go_text import quote
+from kvnode.gocompat.go_text import quote
 
 
 class Access(IntEnum):

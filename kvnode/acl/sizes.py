@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvnode import limits
-from kvnode.acl.directory import find
-from kvnode.acl.documents import KINDS, Policy, Role, Token, from_row, to_document
-from kvnode.store.acl import read_acl_row, read_acl_rows
+from kvnode.acl.lookup import find
+from kvnode.acl.models import KINDS, Policy, Role, Token, from_row, to_document
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.acl import read_acl_row, read_acl_rows
 from kvnode.store.engine import Source
-from kvnode.store.steps import Steps
 
 _IDENTITY_BYTES: Final = 200
 """An identity or templated policy counts as a policy of this size, since it expands to several rules."""

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from kvnode import limits
 from kvnode.acl.rules import Rule, parse_rules
-from kvnode.go_text import quote
+from kvnode.gocompat.go_text import quote
 
 NAME: Final = "{{.Name}}"
 """Stands for the name, as in Consul's templates."""

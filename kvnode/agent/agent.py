@@ -21,7 +21,6 @@ from typing import Any, Final
 import structlog
 
 from kvnode import __version__
-from kvnode.addresses import Address
 from kvnode.agent.acl_gaps import AclGaps, acl_mode
 from kvnode.agent.background import background
 from kvnode.agent.bootstrap import decide_bootstrap
@@ -36,8 +35,8 @@ from kvnode.agent.kubernetes_services import KubernetesServices
 from kvnode.agent.leader_label import LeaderLabel
 from kvnode.agent.loop_monitor import LoopMonitor
 from kvnode.agent.metrics import DiskCollector, MemoryCollector, TransportCollector
-from kvnode.agent.old_data import OldData
 from kvnode.agent.process import Process
+from kvnode.agent.quarantine_cleanup import OldData
 from kvnode.agent.security import Security
 from kvnode.agent.settings import (
     discovery,
@@ -50,8 +49,7 @@ from kvnode.agent.settings import (
 )
 from kvnode.agent.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.takeover import watch_epoch
-from kvnode.agent.waiting_for_room import wait_for_room
-from kvnode.build import is_compiled
+from kvnode.agent.wait_for_space import wait_for_room
 from kvnode.config import Config, Definition, Loaded, SettingError
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
@@ -60,12 +58,14 @@ from kvnode.disk.rocks import RocksEngine, RocksEngineFactory
 from kvnode.disk.worker import ThreadWorker
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.errors import CorruptLog
+from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpContext, HttpSettings
-from kvnode.http.server import HttpServer
+from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
-from kvnode.levels import LEVEL
-from kvnode.logs import Logs
+from kvnode.net.addresses import Address
 from kvnode.ports import Hello
+from kvnode.process.build_info import is_compiled
+from kvnode.process.logs import Logs
 from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings

@@ -12,12 +12,12 @@ from functools import partial
 
 import structlog
 
+from kvnode.catalog.serializers import ID_META, node_meta
 from kvnode.errors import KvnodeError
-from kvnode.http.completion import wait_for
-from kvnode.http.registry.registry_json import ID_META, node_meta
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import NODE_INDEX
+from kvnode.replica.futures import wait_for
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import NODE_INDEX
 
 _LOG = structlog.get_logger("kvnode.agent")
 

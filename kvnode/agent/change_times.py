@@ -18,8 +18,8 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
-from kvnode.http.completion import wait_for
 from kvnode.replica.facade import Consistency, ReplicaFacade
+from kvnode.replica.futures import wait_for
 
 INTERVAL_S: Final = 1.0
 MARKS_MAX: Final = 10_000

@@ -15,18 +15,18 @@ from typing import Any, Final
 
 import structlog
 
+from kvnode.catalog import definitions as bodies
+from kvnode.catalog.field_rules import NO_SCRIPTS
 from kvnode.config import Definition
 from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow
-from kvnode.http.completion import wait_for
-from kvnode.http.registry import registration_bodies as bodies
-from kvnode.http.registry.members import NO_SCRIPTS
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.commands import check_command
-from kvnode.store.registry import Deregister, Register
-from kvnode.store.registry_records import fold
+from kvnode.replica.futures import wait_for
+from kvnode.store.commands.base import check_command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.encoding.catalog import fold
 from kvnode.store.results import Refused
 
 _LOG = structlog.get_logger("kvnode.agent")

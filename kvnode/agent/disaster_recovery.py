@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvnode.agent.settings import fit_to_volume
-from kvnode.cluster_ids import new_successor_id
 from kvnode.config import Config
 from kvnode.disk.files import FileSystem, OsFileSystem
 from kvnode.disk.identity import IDENTITY_NAME, Identity, read_identity, write_identity
@@ -31,16 +30,17 @@ from kvnode.disk.quarantine import check_mark
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import BadRequest, KvnodeError
+from kvnode.net.cluster_ids import new_successor_id
 from kvnode.ports import LogBase
 from kvnode.raft.types import Entry, EntryKind, HardState, Index, LogId, Member, Membership, Term
 from kvnode.replica.codec import decode
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover
+from kvnode.scheduling.steps import finish
+from kvnode.store.commands.restore import Rebuild, RestoreDrop, RestoreFinish
+from kvnode.store.commands.sessions import SessionDestroy
 from kvnode.store.engine import EngineFactory
 from kvnode.store.index_jump import jump_to
-from kvnode.store.locks import SessionDestroy
-from kvnode.store.restore import Rebuild, RestoreDrop, RestoreFinish
-from kvnode.store.steps import finish
 from kvnode.store.store import Store
 from kvnode.transport.handshake import TEXT_LEN_MAX
 

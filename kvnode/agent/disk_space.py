@@ -3,7 +3,7 @@
 A full disk stops a node: the log cannot grow, and the engine cannot even compact. So writes that add data are
 refused while there is still room for what must continue: votes, maintenance of the log, flushes and
 compactions of the engine, deletes. Writes are accepted again once there is space. A leader that refuses them
-hands over to a voter that has room (``kvnode.replica.membership.handover``).
+hands over to a voter that has room (``kvnode.replica.membership.step_down``).
 
 Another program may fill the volume further. Before nothing is left the node takes no entries at all, deletes
 included, since the first write that fails would end it (RC-8). It goes on to vote and to answer reads, and

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import structlog
 
-from kvnode.http.gate import REFUSED_MAX
+from kvnode.http.admission import REFUSED_MAX
 
 _LOG = structlog.get_logger("kvnode.agent")
 

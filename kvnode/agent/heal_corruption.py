@@ -27,9 +27,9 @@ from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.quarantine import check_room, known_cluster
 from kvnode.errors import CorruptLog, DiskFailed, KvnodeError
-from kvnode.http.completion import wait_for
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
+from kvnode.replica.futures import wait_for
 from kvnode.transport.handshake import PROTOCOL
 from kvnode.transport.tcp import TcpTransport
 

@@ -23,13 +23,13 @@ import aiohttp
 import structlog
 
 from kvnode import __version__
-from kvnode.addresses import parse_address
 from kvnode.errors import KvnodeError
+from kvnode.net.addresses import parse_address
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.registry import UpdateCheck
-from kvnode.store.registry_records import CHECK_INDEX, CRITICAL, PASSING, WARNING, Check
+from kvnode.store.commands.catalog import UpdateCheck
+from kvnode.store.encoding.catalog import CHECK_INDEX, CRITICAL, PASSING, WARNING, Check
 from kvnode.store.results import Result
-from kvnode.tls.rules import trusting_context
+from kvnode.tls.ssl_context import trusting_context
 
 _LOG = structlog.get_logger("kvnode.checks")
 

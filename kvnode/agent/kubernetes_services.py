@@ -13,13 +13,13 @@ from functools import partial
 import structlog
 
 from kvnode.errors import ApiServerFailed, BadRequest, KvnodeError
-from kvnode.http.completion import wait_for
 from kvnode.kubernetes import ApiServer
 from kvnode.kubernetes.services import NAMESPACE, NODE, SOURCE, instances
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.commands import Command
-from kvnode.store.registry import Deregister, Register
-from kvnode.store.registry_records import Node, Service
+from kvnode.replica.futures import wait_for
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.encoding.catalog import Node, Service
 
 _LOG = structlog.get_logger("kvnode.agent")
 

@@ -1,7 +1,7 @@
 """Runs one node in this process.
 
 Exit codes: 0 after a signal, 1 when the node must stop (``errors.MustStop``) or could not start, 2 for
-settings that cannot be used (``cli.agent_command``).
+settings that cannot be used (``cli.commands.agent``).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from kvnode.agent.agent import Agent
 from kvnode.agent.process import Process
 from kvnode.config import Config, Loaded, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
-from kvnode.logs import Logs
+from kvnode.process.logs import Logs
 
 _LOG = structlog.get_logger("kvnode.agent")
 

@@ -11,12 +11,12 @@ from typing import Any, NoReturn
 
 import structlog
 
-from kvnode import stop_signals
 from kvnode.agent.advice import advice
-from kvnode.agent.waiting_for_room import begin_waiting
+from kvnode.agent.wait_for_space import begin_waiting
 from kvnode.config import Config
 from kvnode.errors import CorruptLog, MustStop, Removed
-from kvnode.logs import Logs
+from kvnode.process import signals
+from kvnode.process.logs import Logs
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -40,10 +40,10 @@ class Process:
 
     def take_signals(self, loop: asyncio.AbstractEventLoop, reload: Callable[[], None]) -> None:
         """Stop on SIGTERM and SIGINT; call ``reload`` on SIGHUP."""
-        for number in stop_signals.STOP_SIGNALS:
+        for number in signals.STOP_SIGNALS:
             loop.add_signal_handler(number, self._signalled, number)
         loop.add_signal_handler(signal.SIGHUP, reload)
-        stop_signals.take()
+        signals.take()
 
     def _signalled(self, number: signal.Signals) -> None:
         """Stop in good order at the first signal, at once at the second.
@@ -82,7 +82,7 @@ class Process:
 
     def start_over(self) -> NoReturn:
         """Replace this process by a new one with the same process id; nothing stays open."""
-        stop_signals.hold()
+        signals.hold()
         self._logs.close()
         os.execv(sys.executable, sys.orig_argv)
 

@@ -19,10 +19,10 @@ from prometheus_client.registry import Collector
 
 from kvnode.config import Config
 from kvnode.errors import SettingError
-from kvnode.texts import BYTE_ORDER_MARK, decode_text
+from kvnode.text.decoding import BYTE_ORDER_MARK, decode_text
 from kvnode.tls.contexts import Contexts, TlsFiles, build
 from kvnode.tls.listener import Refusal
-from kvnode.tls.watched import Watched
+from kvnode.tls.reloader import Watched
 from kvnode.transport.metrics import LogLimiter
 from kvnode.transport.peer_tls import PeerTls
 from kvnode.transport.secret import MARKED_REMARK, Secrets, parse_secrets

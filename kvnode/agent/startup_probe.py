@@ -20,7 +20,7 @@ from typing import Any
 from aiohttp import web
 
 from kvnode.disk.snapshots import FileSnapshotStore
-from kvnode.http.server import listen
+from kvnode.http.server.server import listen
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 

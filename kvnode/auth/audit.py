@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from kvnode.acl.commands import Need
+from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
 
 _LOG = structlog.get_logger("kvnode.audit")

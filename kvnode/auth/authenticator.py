@@ -8,14 +8,14 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, TypeVar
 
-from kvnode.acl.documents import AuthMethod
+from kvnode.acl.models import AuthMethod
 from kvnode.auth import jwts, token_review
 from kvnode.auth.fetch import FetchError
 from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.key_sets import KeySet, KeySets
 from kvnode.auth.method_config import JwtConfig, MethodConfig, load_config
 from kvnode.errors import Overloaded
-from kvnode.go_text import quote
+from kvnode.gocompat.go_text import quote
 
 T = TypeVar("T")
 

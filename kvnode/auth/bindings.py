@@ -6,13 +6,13 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from kvnode.acl.directory import NameIndex
-from kvnode.acl.documents import BIND_TYPES, TEMPLATED, BindingRule, Grants, Policy, Role
+from kvnode.acl.lookup import NameIndex
+from kvnode.acl.models import BIND_TYPES, TEMPLATED, BindingRule, Grants, Policy, Role
 from kvnode.acl.templates import is_identity_name, template_variable
 from kvnode.auth.identity import LoginError
 from kvnode.auth.method_config import JwtConfig, MethodConfig
 from kvnode.auth.token_review import ACCOUNT_FIELDS
-from kvnode.go_text import quote
+from kvnode.gocompat.go_text import quote
 from kvnode.store.engine import Source
 
 _VARIABLE: Final = re.compile(r"\$\{([^{}]*)\}")

@@ -15,7 +15,7 @@ import aiohttp
 import structlog
 
 from kvnode import limits
-from kvnode.tls.rules import trusting_context
+from kvnode.tls.ssl_context import trusting_context
 
 _LOG: Final = structlog.get_logger("kvnode.auth")
 TIMEOUT_S: Final = 5.0

@@ -13,7 +13,7 @@ from kvnode import limits
 from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.key_sets import KeySet, Source
 from kvnode.auth.method_config import JwtConfig
-from kvnode.go_text import quote
+from kvnode.gocompat.go_text import quote
 
 _LONE_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _is_array_index: Final = re.compile(r"[0-9]{1,9}").fullmatch

@@ -13,10 +13,10 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from kvnode import limits
-from kvnode.acl.documents import HIDDEN
+from kvnode.acl.models import HIDDEN
 from kvnode.auth.fetch import redacted, scheme_of, tls_context
 from kvnode.auth.key_sets import KeySet, Source
-from kvnode.go_text import INT64_MAX, parse_duration_ns, quote
+from kvnode.gocompat.go_text import INT64_MAX, parse_duration_ns, quote
 
 ALGORITHMS: Final = (
     "RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "EdDSA",

@@ -11,12 +11,12 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
 
-from kvnode.acl.directory import roles_of
-from kvnode.acl.documents import KINDS, SECRET, Policy, Role, Token
+from kvnode.acl.lookup import roles_of
+from kvnode.acl.models import KINDS, SECRET, Policy, Role, Token
 from kvnode.errors import PermissionDenied
 from kvnode.ports import Scheduler, Timer
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import read_acl_index, read_acl_row
+from kvnode.store.commands.acl import read_acl_index, read_acl_row
 from kvnode.store.engine import Engine
 
 INTERVAL_S: Final = 1.0

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from hashlib import blake2b
 
-from kvnode.acl.documents import Token
-from kvnode.store.idempotency import SCOPE_BYTES
+from kvnode.acl.models import Token
+from kvnode.store.commands.idempotency import SCOPE_BYTES
 
 
 def idempotency_scope(token: Token) -> bytes:

@@ -9,11 +9,11 @@ registered again under new IDs, and nothing would deregister the old ones.
 
 from __future__ import annotations
 
-from kvnode.archive import Loaded
-from kvnode.archive.omissions import Omissions
-from kvnode.archive.registry import ArchivedNode, omit_record
-from kvnode.store.registry_records import CRITICAL, MEMBER_SERVICE, Check, Node, Service, fold
-from kvnode.store.restore_catalog import checks_of, is_member
+from kvnode.backup.archive import Loaded
+from kvnode.backup.archive.catalog import ArchivedNode, omit_record
+from kvnode.backup.archive.omissions import Omissions
+from kvnode.store.commands.restore_catalog import checks_of, is_member
+from kvnode.store.encoding.catalog import CRITICAL, MEMBER_SERVICE, Check, Node, Service, fold
 from kvnode.store.view import View
 
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from kvnode.acl.directory import has_rules
-from kvnode.archive import Loaded
-from kvnode.archive.omissions import Omissions
-from kvnode.archive.registry import ArchivedNode, omit_record
+from kvnode.acl.lookup import has_rules
+from kvnode.backup.archive import Loaded
+from kvnode.backup.archive.catalog import ArchivedNode, omit_record
+from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.catalog import report_ended_sessions, select_catalog
 from kvnode.backup.report import (
     AclOutcome,
@@ -25,14 +25,14 @@ from kvnode.backup.report import (
     RestoreReport,
 )
 from kvnode.backup.staging import Staging
+from kvnode.catalog.prepared_queries import Query, find_named, find_query, rows_with
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow, NotNow, Timeout
-from kvnode.prepared_queries import Query, find_named, find_query, rows_with
-from kvnode.store.acl import AclPut, AclWrite, read_acl_row
-from kvnode.store.registry_operations import find_record
-from kvnode.store.registry_records import AnyRecord, Check, Node, Record, fold
+from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_row
+from kvnode.store.commands.catalog_txn import find_record
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Record, fold
 from kvnode.store.results import Refused, TxnOutcome
 from kvnode.store.snapshot import encode_rows
-from kvnode.store.txn import Txn, TxnOp, Verb
 from kvnode.store.view import View
 
 T = TypeVar("T")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-from kvnode.archive.omissions import Omission
+from kvnode.backup.archive.omissions import Omission
 from kvnode.errors import KvnodeError
 
 RESTORED_KEY: Final = b"kvnode/restored"

@@ -9,24 +9,30 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from kvnode.acl.directory import has_rules
-from kvnode.acl.documents import BOOTSTRAP, KINDS, Token
-from kvnode.archive import Loaded
-from kvnode.archive.access import AclRecord
-from kvnode.archive.omissions import Omissions
-from kvnode.archive.registry import ArchivedNode
+from kvnode.acl.lookup import has_rules
+from kvnode.acl.models import BOOTSTRAP, KINDS, Token
+from kvnode.backup.archive import Loaded
+from kvnode.backup.archive.acls import AclRecord
+from kvnode.backup.archive.catalog import ArchivedNode
+from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.catalog import report_ended_sessions, select_catalog
 from kvnode.backup.legacy import restore_in_steps
 from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, RestoreReport
 from kvnode.backup.staging import Staging
+from kvnode.catalog.prepared_queries import rows_with
 from kvnode.errors import BadRequest, LevelTooLow, Overloaded
-from kvnode.prepared_queries import rows_with
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import RULES_CHANGED, AclPut, encode_acl_row, read_acl_index, read_acl_row
+from kvnode.store.commands.acl import (
+    RULES_CHANGED,
+    AclPut,
+    encode_acl_row,
+    read_acl_index,
+    read_acl_row,
+)
+from kvnode.store.commands.restore import header_row
+from kvnode.store.commands.restore_catalog import AclMode
+from kvnode.store.encoding.catalog import check_key, encode_record, node_key, service_key
 from kvnode.store.engine import Row
-from kvnode.store.registry_records import check_key, encode_record, node_key, service_key
-from kvnode.store.restore import header_row
-from kvnode.store.restore_catalog import AclMode
 from kvnode.store.results import Refused
 from kvnode.store.view import View
 

@@ -14,8 +14,8 @@ from kvnode.backup.report import RestoreFailed
 from kvnode.errors import DiskNearlyFull, InvariantBroken, KvnodeError, NotNow, Timeout
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReplicaFacade
-from kvnode.store.commands import Command
-from kvnode.store.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.results import Refused, Result
 from kvnode.store.view import View
 

@@ -11,7 +11,7 @@ from typing import Final
 from yarl import URL
 
 from kvnode.errors import BadRequest
-from kvnode.tls.rules import trusting_context
+from kvnode.tls.ssl_context import trusting_context
 
 VALUE_BYTES_MIN: Final = 24
 """A value says which write it was."""

@@ -18,18 +18,18 @@ from typing import NamedTuple
 from kvnode import limits
 from kvnode.catalog.validation import encoded_size
 from kvnode.errors import BadRequest
-from kvnode.go_text import quote
-from kvnode.store.acl import without_permit
-from kvnode.store.commands import Command
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.packing import pack
-from kvnode.store.records import BY_SERVICE, CHECKS
-from kvnode.store.registry import Register
-from kvnode.store.registry_operations import registering
-from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import Service, fold
+from kvnode.gocompat.go_text import quote
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.acl import without_permit
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.catalog_txn import registering
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.txn import ADDING_VERBS, Txn
+from kvnode.store.encoding.catalog import Service, fold
+from kvnode.store.encoding.records import BY_SERVICE, CHECKS
+from kvnode.store.encoding.results import pack
 from kvnode.store.store import Store
-from kvnode.store.txn import ADDING_VERBS, Txn
 
 
 class _Owner(NamedTuple):

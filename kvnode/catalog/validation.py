@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvnode import limits
-from kvnode.go_text import quote
-from kvnode.levels import as_written
-from kvnode.store.packing import pack
-from kvnode.store.registry_records import MEMBER_CHECK, Check, Node, Record, Service, fold
+from kvnode.feature_levels import as_written
+from kvnode.gocompat.go_text import quote
+from kvnode.store.encoding.catalog import MEMBER_CHECK, Check, Node, Record, Service, fold
+from kvnode.store.encoding.results import pack
 
 NODE_MAINTENANCE: Final = "_node_maintenance"
 """The ID of the check that puts a node into maintenance mode."""

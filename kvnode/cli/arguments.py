@@ -20,9 +20,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from kvnode.cli.habits import command_like, option_like
 from kvnode.cli.output import fail
 from kvnode.cli.streams import report
+from kvnode.cli.suggestions import command_like, option_like
 from kvnode.errors import KvnodeError
 
 _NAME = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]{0,40}")

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import typer
 
-from kvnode.texts import parse_duration_s
+from kvnode.text.decoding import parse_duration_s
 
 LONGEST_S: Final = 10 * 365 * 86_400.0
 """Ten years: the longest TTL of a key, and more than any time-out needs."""

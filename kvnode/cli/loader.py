@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.arguments import sort_arguments_of
-from kvnode.cli.cluster import add_cluster_options
+from kvnode.cli.connection import add_cluster_options
 
 _PARTS: Final = {
     "dev": "dev:app",
@@ -18,8 +18,8 @@ _PARTS: Final = {
     "kv history": "changes:history",
     "kv rollback": "changes:rollback",
     "kv changes": "changes:changes",
-    "kv export": "transfer:export",
-    "kv import": "transfer:import_",
+    "kv export": "import_export:export",
+    "kv import": "import_export:import_",
     "kv txn": "txn:txn",
     "kv watch": "watch:watch",
     "bench": "bench:bench",
@@ -34,7 +34,7 @@ _PARTS: Final = {
     "render": "render:render",
     "snapshot": "snapshot:app",
     "sync": "sync:sync",
-    "acl": "access:app",
+    "acl": "acl:app",
     "tls": "tls:app",
     "kubernetes": "kubernetes:app",
 }
@@ -76,7 +76,7 @@ def one_command(words: Sequence[str]) -> typer.Typer | None:
 
 def _part(name: str) -> Any:
     module, _, attribute = _PARTS[name].partition(":")
-    return getattr(import_module(f"kvnode.cli.{module}"), attribute)
+    return getattr(import_module(f"kvnode.cli.commands.{module}"), attribute)
 
 
 def _add(group: typer.Typer, word: str, name: str, part: Any) -> None:

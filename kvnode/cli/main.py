@@ -33,20 +33,20 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
 def _run(program: str, words: list[str]) -> NoReturn:
     # Scripts run these in loops, so they do not wait for typer.
     if words[:1] in (["kv"], ["members"], ["lock"]):
-        from kvnode.cli import quick
+        from kvnode.cli.fast_start import commands as quick
 
         code = quick.run(words)
         if code is not None:
             sys.exit(code)
     if words[:1] == ["agent"]:
-        from kvnode.cli import agent_command
+        from kvnode.cli.commands import agent
 
-        sys.exit(agent_command.run(words[1:]))
+        sys.exit(agent.run(words[1:]))
     if words[:1] in (["version"], ["--version"], ["-version"], ["-v"]):
         sys.stdout.write(version_text(program, words[1:]))
         sys.exit(0)
     if words[:1] == ["dev"] and "--" in words:
-        from kvnode.cli import dev
+        from kvnode.cli.commands import dev
 
         # Typer would take the first of them for a subcommand.
         at = words.index("--")
@@ -56,7 +56,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
 
     app = one_command(words)
     if app is None:
-        from kvnode.cli import commands
+        from kvnode.cli import app as commands
 
         app = commands.app
     app(words, prog_name="kvnode")
@@ -68,7 +68,7 @@ def version_text(program: str, words: Sequence[str]) -> str:
     import json
     import platform
 
-    from kvnode.build import is_compiled
+    from kvnode.process.build_info import is_compiled
 
     python = f"{platform.python_implementation()} {platform.python_version()}"
     if "json" in words or "--output=json" in words:

@@ -12,7 +12,7 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from kvnode.cli.forms import as_json, table
+from kvnode.cli.formatting import as_json, table
 from kvnode.cli.streams import say as say
 from kvnode.cli.streams import write
 

@@ -30,7 +30,7 @@ in the background. ``SyncKvnodeClient`` hands its calls to a ``KvnodeClient`` on
 (``sync``, ``loop_thread``).
 
 What it does not do: cache. It knows nothing of kvnode's inside; it imports only ``kvnode.errors``,
-``kvnode.tls.rules`` and helpers for texts, pauses and sockets.
+``kvnode.tls.ssl_context`` and helpers for texts, pauses and sockets.
 """
 
 from importlib import import_module

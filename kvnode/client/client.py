@@ -18,7 +18,7 @@ from kvnode.client.routes import Consistency, make_query, milliseconds, raw_valu
 from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest
-from kvnode.texts import trim
+from kvnode.text.decoding import trim
 
 if TYPE_CHECKING:  # with aiohttp
     from kvnode.client.login import Login

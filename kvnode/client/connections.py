@@ -16,7 +16,7 @@ from yarl import URL
 from kvnode.client.failures import not_connected
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import BadRequest, KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
-from kvnode.sockets import notice_lost_host
+from kvnode.net.keepalive import notice_lost_host
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,13 +18,13 @@ from urllib.parse import quote
 
 from yarl import URL
 
-from kvnode.backoff import Backoff
 from kvnode.client.events import Event, EventParser
 from kvnode.client.failures import from_answer
 from kvnode.client.origin import is_success
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
 from kvnode.client.routes import route_url, shown
 from kvnode.errors import NoLeader, NotNow, PeerUnreachable, RemoteProtocolError
+from kvnode.net.backoff import Backoff
 
 if TYPE_CHECKING:  # it takes long to load
     import aiohttp

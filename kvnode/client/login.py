@@ -19,7 +19,7 @@ from kvnode.client.failures import from_answer
 from kvnode.client.origin import is_success
 from kvnode.client.results import parse_token
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied
-from kvnode.texts import decode_text
+from kvnode.text.decoding import decode_text
 
 if TYPE_CHECKING:  # it takes long to load, and whoever calls this has done so
     import aiohttp

@@ -19,7 +19,7 @@ from kvnode import __version__
 from kvnode.client.failures import not_connected
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout
-from kvnode.sockets import notice_lost_host
+from kvnode.net.keepalive import notice_lost_host
 
 _HEAD_BYTES_MAX: Final = 1 << 20
 

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from yarl import URL
 
-from kvnode.backoff import Backoff
 from kvnode.client.failures import AnswerLost, from_answer
 from kvnode.client.origin import is_consuls, is_denied_list, is_nothing_there, is_success
 from kvnode.client.plain import PlainSender
@@ -26,6 +25,7 @@ from kvnode.errors import (
     PermissionDenied,
     Timeout,
 )
+from kvnode.net.backoff import Backoff
 
 if TYPE_CHECKING:  # with aiohttp, which takes long to load
     import aiohttp

@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 from yarl import URL
 
 from kvnode.errors import BadRequest
-from kvnode.texts import trim
+from kvnode.text.decoding import trim
 
 Consistency = Literal["default", "consistent", "stale"]
 Query = Sequence[tuple[str, str]]

@@ -29,7 +29,9 @@ class ClientTls:
         Raises:
             BadRequest: A file cannot be used; the text names it.
         """
-        from kvnode.tls.rules import trusting_context  # with all of a node's TLS: not for http://
+        from kvnode.tls.ssl_context import (
+            trusting_context,  # with all of a node's TLS: not for http://
+        )
 
         if self.key_file and not self.cert_file:
             raise BadRequest("a client key needs its certificate as well")
@@ -59,7 +61,7 @@ def _no_password() -> str:
 
 def _why(error: OSError, *files: str) -> str:
     from kvnode.tls.pem import mistaken_form
-    from kvnode.tls.rules import reason_of
+    from kvnode.tls.ssl_context import reason_of
 
     if isinstance(error, ssl.SSLError):
         for file in files:

@@ -13,8 +13,8 @@ from typing import Any
 from kvnode.config.hcl import parse_hcl
 from kvnode.config.notices import Notice
 from kvnode.errors import SettingError
-from kvnode.texts import decode_text
-from kvnode.toml_text import parse_toml
+from kvnode.text.decoding import decode_text
+from kvnode.text.toml import parse_toml
 
 _AT_LINE = re.compile(r"line (\d+)")
 _TYPESET = frozenset({"Zs", "Pi", "Pf", "Cf"})

@@ -9,15 +9,15 @@ from typing import Any, NamedTuple
 
 from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
+from kvnode.config.file_keys import merge_files, read_members, settle_listeners
 from kvnode.config.files import parse_document, read_documents
 from kvnode.config.flags import read_flags
-from kvnode.config.members import merge_files, read_members, settle_listeners
 from kvnode.config.notices import Notice
 from kvnode.config.protections import Given, check_protections, looks_protective
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
-from kvnode.texts import BYTE_ORDER_MARK, trim
+from kvnode.text.decoding import BYTE_ORDER_MARK, trim
 
 
 class Loaded(NamedTuple):

@@ -9,9 +9,9 @@ from math import inf
 from typing import Any
 
 from kvnode.config.declaration import Setting, Value
-from kvnode.config.forms import formed, is_unicode
+from kvnode.config.string_formats import formed, is_unicode
 from kvnode.errors import SettingError
-from kvnode.texts import parse_duration_s, trim
+from kvnode.text.decoding import parse_duration_s, trim
 
 _SIZES = {
     "": 1, "b": 1,

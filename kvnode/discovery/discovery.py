@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from kvnode.addresses import Address
 from kvnode.discovery.dns import Answer, DiscoverySettings, look_up
 from kvnode.discovery.retry_join import Resolve, RetryJoin
 from kvnode.errors import PeerUnreachable
+from kvnode.net.addresses import Address
 from kvnode.ports import Done
 
 TTL_FLOOR_S = 1.0

@@ -17,11 +17,11 @@ from typing import NamedTuple
 import aiodns
 import pycares
 
-from kvnode.addresses import Address
 from kvnode.config import Config
 from kvnode.discovery.resolver import open_resolver, query_ips
 from kvnode.discovery.seeds import in_order
 from kvnode.errors import PeerUnreachable
+from kvnode.net.addresses import Address
 
 NO_DATA = 1
 SERVER_FAILURE = 3

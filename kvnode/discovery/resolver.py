@@ -17,8 +17,8 @@ from typing import Any, Final
 import aiodns
 import pycares
 
-from kvnode.addresses import Address, is_ip, parse_address
 from kvnode.errors import PeerUnreachable
+from kvnode.net.addresses import Address, is_ip, parse_address
 
 DNS_PORT: Final = 53
 NAME_TIMEOUT_S: Final = 2.0

@@ -2,7 +2,7 @@
 
 A name may stand for all nodes, as that of a headless Service does. Consul needs only one of them, which knows
 the others; here the founders have to find each other, so every address of such a name is asked. The port may
-be that of Consul's gossip, see ``kvnode.addresses.beside_serf``.
+be that of Consul's gossip, see ``kvnode.net.addresses.beside_serf``.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
-from kvnode.addresses import Address, beside_serf, is_ip, parse_address
-from kvnode.discovery.silence import SilentAddresses
+from kvnode.discovery.unreachable import SilentAddresses
 from kvnode.errors import BadRequest, KvnodeError
+from kvnode.net.addresses import Address, beside_serf, is_ip, parse_address
 
 Resolve = Callable[[Address], Awaitable[list[Address]]]
 NAME_TIMEOUT_S: Final = 2.0

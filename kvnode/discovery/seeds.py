@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from kvnode.addresses import Address
+from kvnode.net.addresses import Address
 
 SEEDS_MAX = 256
 """Bound on one answer; a Service with more pods is not one of kvnode."""

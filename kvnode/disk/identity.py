@@ -17,10 +17,10 @@ from zlib import crc32
 from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import FileSystem
 from kvnode.errors import CorruptLog, DirectoryTooNew, ForeignDirectory, RecoveryUnfinished
-from kvnode.levels import LEVEL, release_of
+from kvnode.feature_levels import LEVEL, release_of
 from kvnode.ports import IdentityRecord, PeerBoot
 from kvnode.raft.types import NodeId
-from kvnode.texts import trim
+from kvnode.text.decoding import trim
 
 IDENTITY_NAME = "identity.json"
 IDENTITY_BYTES_MAX = 1 << 20
@@ -31,7 +31,7 @@ FORMAT_LEVELLED = 2
 FORMAT_RECOVERING = 3
 """The format while a disaster recovery is unfinished, so that earlier versions reject the directory too."""
 LEVELS = {"FORMAT_LEVELLED": 1, "FORMAT_RECOVERING": 2}
-"""See ``kvnode.levels``."""
+"""See ``kvnode.feature_levels``."""
 RUNS_KEPT = 16
 """Number of past starts that are stored: after more without contact, an old copy goes unnoticed."""
 

@@ -12,12 +12,12 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
+from kvnode.catalog.prepared_queries import Selection
 from kvnode.errors import KvnodeError
-from kvnode.prepared_queries import Selection
-from kvnode.store.registry_reads import Instance, Registry
-from kvnode.store.registry_records import CRITICAL, PASSING, Node
+from kvnode.scheduling.budget import Share
+from kvnode.store.catalog_reads import Instance, Registry
+from kvnode.store.encoding.catalog import CRITICAL, PASSING, Node
 from kvnode.store.store import Moment, Store
-from kvnode.turns import Share
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]

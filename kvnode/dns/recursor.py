@@ -10,11 +10,11 @@ from typing import Final
 import aiodns
 import structlog
 
-from kvnode.addresses import parse_address
 from kvnode.discovery.resolver import DNS_PORT, open_resolver, query_ips
 from kvnode.dns import wire
 from kvnode.dns.wire import Record
 from kvnode.errors import PeerUnreachable
+from kvnode.net.addresses import parse_address
 
 _LOG = structlog.get_logger("kvnode.dns")
 _TIMEOUT_S: Final = 2.0

@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 import structlog
 
-from kvnode.addresses import listen_hosts
+from kvnode.catalog.prepared_queries import resolve
 from kvnode.dns import wire
 from kvnode.dns.catalog import Unfinished
 from kvnode.dns.recursor import Recursor
@@ -20,10 +20,10 @@ from kvnode.dns.settings import DnsSettings
 from kvnode.dns.wire import Malformed, Question, Reply
 from kvnode.dns.zone import NAMES_OUTSIDE_MAX, Known, Unresolved, Zone
 from kvnode.errors import KvnodeError
-from kvnode.prepared_queries import resolve
+from kvnode.net.addresses import listen_hosts
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
+from kvnode.scheduling.budget import Share
 from kvnode.store.store import Store
-from kvnode.turns import Share
 
 _LOG = structlog.get_logger("kvnode.dns")
 _QUESTIONS_MAX: Final = 4_000
@@ -76,7 +76,7 @@ class DnsServer:
     # -- listening ------------------------------------------------------------------------------------
 
     async def start(self, hosts: str, port: int) -> None:
-        """Listen, see ``kvnode.addresses.listen_hosts``; port 0 takes a free one.
+        """Listen, see ``kvnode.net.addresses.listen_hosts``; port 0 takes a free one.
 
         Raises:
             OSError: An address cannot be bound. Then nothing listens.

@@ -10,16 +10,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple
 
+from kvnode.catalog.prepared_queries import Query
 from kvnode.dns import wire
 from kvnode.dns.catalog import Catalog, Healthy, Steps
-from kvnode.dns.fitting import Item, Limits, choose
 from kvnode.dns.settings import DnsSettings
+from kvnode.dns.truncation import Item, Limits, choose
 from kvnode.dns.wire import Question, Record, Reply, encode_name
-from kvnode.prepared_queries import Query
-from kvnode.store.registry_reads import Instance
-from kvnode.store.registry_records import MEMBER_SERVICE, PASSING, WARNING, Node
+from kvnode.store.catalog_reads import Instance
+from kvnode.store.encoding.catalog import MEMBER_SERVICE, PASSING, WARNING, Node
 from kvnode.store.store import Store
-from kvnode.texts import parse_duration_s
+from kvnode.text.decoding import parse_duration_s
 
 _KINDS: Final = frozenset({"service", "connect", "ingress", "node", "query", "addr"})
 """What a name is for: the last of these labels says it."""

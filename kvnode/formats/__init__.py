@@ -19,7 +19,7 @@ Invariants:
 What it does not do: replace variables within values, keep comments or the order of keys.
 """
 
-from kvnode.formats.forms import Form, read, write
+from kvnode.formats.conversion import Form, read, write
 from kvnode.formats.items import Item
 
 __all__ = ["Form", "Item", "read", "write"]

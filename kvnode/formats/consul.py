@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from kvnode.formats.items import Item
-from kvnode.go_json import Members, load_file
+from kvnode.gocompat.go_json import Members, load_file
 
 _MEMBERS: Final = frozenset({
     "key", "value", "value_base64", "flags", "createindex", "modifyindex", "lockindex", "create_index",

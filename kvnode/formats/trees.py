@@ -10,9 +10,9 @@ from datetime import date, time
 from typing import Any, Final
 
 from kvnode.formats.items import Item, text_item, within_limit
-from kvnode.go_json import load_file
+from kvnode.gocompat.go_json import load_file
 from kvnode.limits import IMPORT_KEY, YAML_ALIAS_TEXT, YAML_ALIAS_VALUES
-from kvnode.toml_text import parse_toml
+from kvnode.text.toml import parse_toml
 
 KEYS_MAX: Final = 100_000
 """References within YAML can make a short file an endless one."""

@@ -44,7 +44,8 @@ Where to look
 - ``operations`` has the values above, ``parameters`` what several routes take, ``runner`` does the work.
   ``blocking`` lets watchers wait, and answers them a few at a time; ``lists`` builds long answers a little at
   a time, those of keys with ``key_lists``, others with ``items``; ``shared`` keeps what was made of the
-  newest state for whoever asks the same; ``kvnode.turns`` gives each kind of such work its share of a turn.
+  newest state for whoever asks the same; ``kvnode.scheduling.budget`` gives each kind of such work its
+  share of a turn.
 - ``connections``: the two shells. ``server`` listens and closes, ``gate`` counts what clients pile up.
 - ``registry``: what may stand in a registration's body, how it is shown, Consul's filter expressions.
 - ``errors`` turns every error into an answer. ``golang``, ``session_ids`` and ``paths`` hold the pieces of Go
@@ -82,6 +83,6 @@ every request. Without access rules tokens are accepted and ignored, as in Consu
 """
 
 from kvnode.http.context import HttpContext, HttpSettings
-from kvnode.http.server import HttpServer
+from kvnode.http.server.server import HttpServer
 
 __all__ = ["HttpContext", "HttpServer", "HttpSettings"]

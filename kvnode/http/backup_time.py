@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.control import RecordBackup, read_backup_time
+from kvnode.store.commands.cluster import RecordBackup, read_backup_time
 
 
 class BackupTime(Collector):

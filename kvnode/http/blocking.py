@@ -23,14 +23,14 @@ from functools import partial
 
 from kvnode.auth.revocation import Revocations
 from kvnode.errors import KvnodeError, Overloaded
-from kvnode.http.gate import Gate
-from kvnode.http.lists import Listed, Lists
+from kvnode.http.admission import Gate
+from kvnode.http.listing.list_builder import Listed, Lists
 from kvnode.http.operations import Listing, Watch
-from kvnode.http.query import Options
+from kvnode.http.query_options import Options
 from kvnode.ports import Done, Scheduler, Timer
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.watches import Watcher
-from kvnode.turns import Share
+from kvnode.scheduling.budget import Share
 
 TURN_S = 0.003
 """For how long waking queries may hold up everything else before they let others run."""

@@ -12,8 +12,8 @@ from collections.abc import Set as AbstractSet
 from typing import Final
 from urllib.parse import unquote_plus
 
-from kvnode.go_text import FALSE
-from kvnode.http.query import parse_options
+from kvnode.gocompat.go_text import FALSE
+from kvnode.http.query_options import parse_options
 
 _SELECTORS: Final = frozenset(
     {"filter", "node", "node-meta", "peer", "sameness-group", "segment", "service", "sg", "tag"}

@@ -13,8 +13,8 @@ from prometheus_client import CollectorRegistry
 
 from kvnode.http import openapi
 from kvnode.http.context import HttpContext, HttpSettings
+from kvnode.http.listing.response_cache import Shared
 from kvnode.http.routes.table import build_routes
-from kvnode.http.shared import Shared
 
 _INTRODUCTION = """\
 # Routes

@@ -11,15 +11,15 @@ from __future__ import annotations
 import structlog
 
 from kvnode import errors
-from kvnode.acl.commands import OperationsDenied
+from kvnode.acl.permissions import OperationsDenied
 from kvnode.auth.freshness import StaleAcls
-from kvnode.go_text import quote
+from kvnode.gocompat.go_text import quote
+from kvnode.http.admission import Gate
 from kvnode.http.context import HttpSettings
-from kvnode.http.gate import Gate
 from kvnode.http.messages import RETRY_AFTER, Response, json_answer, own_text, text
 from kvnode.net.api_error import Refusal
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvCopy
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.results import RefusalReason, Refused
 
 _LOG = structlog.get_logger("kvnode.http")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.http.access import AccessControl
+from kvnode.auth.enforcer import AccessControl
 from kvnode.http.operations import ChangedSince, Listing, Watch
 from kvnode.store.store import Store
 

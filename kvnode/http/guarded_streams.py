@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 
-from kvnode.acl.commands import Need
+from kvnode.acl.permissions import Need
 from kvnode.auth.audit import Caller
+from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
 from kvnode.errors import PermissionDenied
-from kvnode.http.access import AccessControl
 
 
 async def while_allowed(

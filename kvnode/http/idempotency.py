@@ -1,8 +1,8 @@
 """``Idempotency-Key``: a write that may be sent again, whatever became of its answer (RC-58).
 
 The key travels into the log with a hash of the request, and the first result is kept there
-(``store.idempotency``); whoever sends the same request with the same key gets that result, from any node,
-also after a change of leader or a restart. Another request with the same key is refused with 422.
+(``store.commands.idempotency``); whoever sends the same request with the same key gets that result, from
+any node, also after a change of leader or a restart. Another request with the same key is refused with 422.
 """
 
 from __future__ import annotations
@@ -14,8 +14,12 @@ from typing import Final
 
 from kvnode.http.context import HttpSettings
 from kvnode.net.api_error import Refusal
-from kvnode.store.commands import Command
-from kvnode.store.idempotency import FINGERPRINT_BYTES, IDEMPOTENCY_KEY_BYTES_MAX, Idempotent
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import (
+    FINGERPRINT_BYTES,
+    IDEMPOTENCY_KEY_BYTES_MAX,
+    Idempotent,
+)
 
 HEADER: Final = "Idempotency-Key"
 RESULT_BYTES_MAX: Final = 16 * 1024

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.commands import Need
+from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
-from kvnode.http.needs import Needs
 from kvnode.http.operations import Request
+from kvnode.http.route_permissions import Needs
 from kvnode.store.store import Store
 
 LARGE_BODY_BYTES: Final = 16 * 1024

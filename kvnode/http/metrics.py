@@ -26,9 +26,9 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from kvnode import __version__
+from kvnode.http.admission import Gate
 from kvnode.http.context import HttpContext
-from kvnode.http.gate import Gate
-from kvnode.http.recorder import BUCKETS_S, Recorder
+from kvnode.http.request_counters import BUCKETS_S, Recorder
 from kvnode.replica.facade import Status
 from kvnode.store.store import Store
 

@@ -10,7 +10,7 @@ from importlib import resources
 from typing import Any
 
 from kvnode.http.messages import JSON_TYPE, Response, dump_json
-from kvnode.http.needs import anybody
+from kvnode.http.route_permissions import anybody
 from kvnode.http.router import Route
 
 

@@ -14,15 +14,15 @@ from typing import Any, Final, NamedTuple, final
 
 from kvnode.auth.audit import Caller
 from kvnode.http.bodies import Upload
-from kvnode.http.lists import Listed, Question
+from kvnode.http.listing.list_builder import Listed, Question
 from kvnode.http.messages import JSON_TYPE, Response
-from kvnode.http.query import Options, parse_options
+from kvnode.http.query_options import Options, parse_options
 from kvnode.ports import Done
 from kvnode.replica.facade import ReadView, ReplicaFacade
 from kvnode.replica.watches import Watches
-from kvnode.store.commands import Command
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps
 from kvnode.store.store import Store
 
 

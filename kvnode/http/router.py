@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, NamedTuple
 
-from kvnode.acl.commands import Need
+from kvnode.acl.permissions import Need
 from kvnode.http.bodies import Stream
 from kvnode.http.conditions import ineffective_condition
 from kvnode.http.messages import VARY, Response, own_text, text

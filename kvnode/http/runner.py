@@ -11,38 +11,38 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.commands import Need, visible
+from kvnode.acl.filtered_store import judge, unreadable_prefix
+from kvnode.acl.permissions import Need, visible
 from kvnode.acl.rules import Access
-from kvnode.acl.seen import judge, unreadable_prefix
 from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
+from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
 from kvnode.http import errors, idempotency
-from kvnode.http.access import AccessControl
 from kvnode.http.blocking import Blocking, Parked
 from kvnode.http.bodies import Stream
-from kvnode.http.completion import given, wait_for
 from kvnode.http.context import HttpSettings
 from kvnode.http.filtered_watch import filtered_watch
 from kvnode.http.guarded_streams import while_allowed
 from kvnode.http.idempotency import Stamp
-from kvnode.http.key_lists import UNREADABLE, Wanted
-from kvnode.http.lists import Listed, Lists
+from kvnode.http.listing.key_lists import UNREADABLE, Wanted
+from kvnode.http.listing.list_builder import Listed, Lists
 from kvnode.http.messages import VARY, Respond, Response, prettified
-from kvnode.http.needs import OPERATOR_WRITE, anybody
 from kvnode.http.operations import Ask, Found, Listing, Operation, Read, Request, Write
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
-from kvnode.http.query import LOCAL, Options, refuse_namespace
+from kvnode.http.query_options import LOCAL, Options, refuse_namespace
+from kvnode.http.route_permissions import OPERATOR_WRITE, anybody
 from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
-from kvnode.store.acl import RULES_CHANGED
-from kvnode.store.commands import Command
+from kvnode.replica.futures import given, wait_for
+from kvnode.scheduling.budget import Backlog
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.acl import RULES_CHANGED
+from kvnode.store.commands.base import Command
 from kvnode.store.results import Refused, TxnOutcome
-from kvnode.store.steps import Steps
 from kvnode.store.store import Store
-from kvnode.turns import Backlog
 
 _SNAPSHOT_ROUTE: Final = "/v1/snapshot"
 

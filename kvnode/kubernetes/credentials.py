@@ -6,9 +6,9 @@ import ssl
 from collections.abc import Mapping
 from pathlib import Path
 
-from kvnode.addresses import Address
 from kvnode.errors import ApiServerFailed
-from kvnode.tls.rules import reason_of, trusting_context
+from kvnode.net.addresses import Address
+from kvnode.tls.ssl_context import reason_of, trusting_context
 
 _FILE_BYTES_MAX = 1 << 20
 _NOT_MOUNTED = (

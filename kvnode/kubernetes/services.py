@@ -12,8 +12,8 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from kvnode.addresses import PORT_MAX
-from kvnode.store.registry_records import Service
+from kvnode.net.addresses import PORT_MAX
+from kvnode.store.encoding.catalog import Service
 
 NODE: Final = "k8s-sync"
 """The catalog node that all of them belong to."""

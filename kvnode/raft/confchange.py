@@ -7,12 +7,12 @@ majorities of memberships that differ by one voter always overlap.
 
 from __future__ import annotations
 
-from kvnode.bounds import MEMBERSHIP_BYTES_MAX
 from kvnode.errors import MembershipRefused, NotLeader
 from kvnode.raft import election
 from kvnode.raft.core import Core
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import EntryKind, LogId, Membership, Role
+from kvnode.wire_limits import MEMBERSHIP_BYTES_MAX
 
 
 def propose(core: Core, new: Membership) -> LogId:

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from kvnode.bounds import APPEND_BYTES_MAX, APPEND_ENTRIES_MAX
 from kvnode.raft.log import RaftLog, entry_bytes
 from kvnode.raft.messages import AppendEntriesReply, Message
 from kvnode.raft.progress import Progress
@@ -27,6 +26,7 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
+from kvnode.wire_limits import APPEND_BYTES_MAX, APPEND_ENTRIES_MAX
 
 Tracer = Callable[[str, dict[str, Any]], None]
 """Hears each change of state: a past-tense name and plain values. Must not call back."""

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from kvnode.bounds import ENTRY_OVERHEAD
 from kvnode.errors import InvariantBroken
 from kvnode.raft.types import Entry, EntryKind, Index, LogId, Membership, Term
+from kvnode.wire_limits import ENTRY_OVERHEAD
 
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 

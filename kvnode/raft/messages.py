@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from kvnode.raft.types import Entry, Index, LogId, NodeId, SnapshotMeta, Term
 
 LEVELS: Final = {"Lease": 1, "LeaseReply": 1}
-"""See ``kvnode.levels``."""
+"""See ``kvnode.feature_levels``."""
 
 
 class PreVote(NamedTuple):

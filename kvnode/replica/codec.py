@@ -2,7 +2,8 @@
 
 A msgpack array of the command's number and its fields. New fields go to the end with a default, so
 that older entries still decode (RC-28), and are left out where they are the default, so that older nodes can
-read it; an unknown number stops the node (RC-29). What is new waits for its level (``kvnode.levels``).
+read it; an unknown number stops the node (RC-29). What is new waits for its level
+(``kvnode.feature_levels``).
 """
 
 from __future__ import annotations
@@ -12,16 +13,16 @@ from typing import Any, Final
 import msgpack
 
 from kvnode.errors import BadRequest, InvariantBroken, RemoteProtocolError, VersionTooOld
-from kvnode.levels import as_written, is_touched
-from kvnode.store.acl import Permitted
-from kvnode.store.all_commands import IDEMPOTENT_KINDS, KINDS, NUMBERS
-from kvnode.store.commands import Command, check_command
-from kvnode.store.fields import checker, constructor, is_session_id
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvSet
-from kvnode.store.records import KVPair, named
+from kvnode.feature_levels import as_written, is_touched
+from kvnode.scheduling.steps import Steps, finish
+from kvnode.store.commands.acl import Permitted
+from kvnode.store.commands.base import Command, check_command
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.table import IDEMPOTENT_KINDS, KINDS, NUMBERS
+from kvnode.store.encoding.records import KVPair, named
+from kvnode.store.encoding.validation import checker, constructor, is_session_id
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
-from kvnode.store.steps import Steps, finish
 
 PAIRS_AT_ONCE: Final = 2000
 """Of a transaction's outcome: to read so many takes 2 ms."""

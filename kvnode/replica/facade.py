@@ -13,9 +13,9 @@ from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.watches import Watches
-from kvnode.store.commands import Command
-from kvnode.store.control import AutopilotConfiguration
-from kvnode.store.records import Session
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import AutopilotConfiguration
+from kvnode.store.encoding.records import Session
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 
@@ -63,7 +63,7 @@ class MemberStatus(NamedTuple):
     version: str = ""
     """Of kvnode, as it introduced itself; empty: not heard of yet."""
     level: int = 0
-    """The highest feature level that it understands (``kvnode.levels``)."""
+    """The highest feature level that it understands (``kvnode.feature_levels``)."""
     stuck_s: float = 0.0
     """For how long it has been behind without getting nearer; 0: it keeps up. Known on the leader only."""
     acl_mode: str = ""
@@ -174,7 +174,7 @@ class PodStatus(NamedTuple):
     version: str = ""
     """Of kvnode."""
     level: int = 0
-    """The highest feature level that it understands (``kvnode.levels``)."""
+    """The highest feature level that it understands (``kvnode.feature_levels``)."""
 
 
 class PodValue(NamedTuple):
@@ -197,7 +197,7 @@ class ReplicaFacade(Protocol):
     session_watches: Watches
     """The same for sessions, by their ids."""
     registry_watches: Watches
-    """The same for the registry, by the names of its indexes (``store.registry.touch``)."""
+    """The same for the registry, by the names of its indexes (``store.commands.catalog.touch``)."""
     event_watches: Watches
     """The same for events; watch the empty prefix."""
     isolation: Isolation

@@ -9,7 +9,7 @@ from kvnode.errors import STOPPING, KvnodeError, MustStop, NoLeader
 from kvnode.ports import Hello
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
-from kvnode.replica.contact import LeaderContact
+from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.node import Node

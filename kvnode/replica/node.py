@@ -16,9 +16,9 @@ from kvnode.ports import IdentityStore, Journal, Scheduler, Transport, Worker
 from kvnode.raft import RawNode
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.store.steps import TURN_S, Job, Steps, take_share
+from kvnode.scheduling.budget import Share
+from kvnode.scheduling.steps import TURN_S, Job, Steps, take_share
 from kvnode.store.store import Store
-from kvnode.turns import Share
 
 _LEADER: Final = Role.LEADER
 """Asked for at each request and each turn: spares compiled code two look-ups."""

@@ -44,23 +44,22 @@ from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.registrar import Registrar
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import Sessions
-from kvnode.replica.contact import LeaderContact
 from kvnode.replica.facade import Consistency, Status
 from kvnode.replica.isolation import Isolation
+from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.listener import Listener
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.admission import Admission
 from kvnode.replica.membership.autopilot import Autopilot
+from kvnode.replica.membership.bootstrap import FIRST_TERM
 from kvnode.replica.membership.commits import CommitWaiters
 from kvnode.replica.membership.departure import Departure
 from kvnode.replica.membership.formation import Formation
-from kvnode.replica.membership.founding import FIRST_TERM
-from kvnode.replica.membership.handover import Handover
-from kvnode.replica.membership.invitations import Invitations
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.manual_joins import Invitations
 from kvnode.replica.membership.outage import OutageReport
 from kvnode.replica.membership.parameters import autopilot_configuration
 from kvnode.replica.membership.peers import PeerFinder, serve_where
@@ -68,6 +67,7 @@ from kvnode.replica.membership.quorum_check import QuorumCheck
 from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.scaling import Scaling
+from kvnode.replica.membership.step_down import Handover
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.replica.node import Node
 from kvnode.replica.requests.dispatcher import Dispatcher
@@ -75,18 +75,19 @@ from kvnode.replica.requests.forwarding import Forwarder, serve_writes
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import PendingRequests
-from kvnode.replica.requests.preparer import Preparer
+from kvnode.replica.requests.precomputer import Preparer
 from kvnode.replica.requests.service import Method, Service
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.applier import Applier
-from kvnode.replica.state.comparison import Comparison
+from kvnode.replica.state.digest_check import Comparison
 from kvnode.replica.state.history import HistoryKeeper
+from kvnode.replica.state.housekeeping import Upkeep
 from kvnode.replica.state.recovery import recover
 from kvnode.replica.state.restoring import Restorer, await_prepared
 from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
-from kvnode.replica.state.upkeep import Upkeep
 from kvnode.replica.status import describe
 from kvnode.replica.watches import Watches
+from kvnode.scheduling.budget import Backlog
 from kvnode.store.changes import (
     CheckChange,
     EventFired,
@@ -96,9 +97,8 @@ from kvnode.store.changes import (
     StagingChange,
     TtlChange,
 )
+from kvnode.store.encoding.records import Session
 from kvnode.store.engine import EngineFactory
-from kvnode.store.records import Session
-from kvnode.turns import Backlog
 
 FIRST_CAMPAIGN_TICKS = 4
 VOLUME_FULL = "the volume is full: the log takes no entries until there is room"

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from kvnode.bounds import ADDRESSES_MAX
 from kvnode.errors import KvnodeError, PeerUnreachable
-from kvnode.levels import version_of
+from kvnode.feature_levels import version_of
 from kvnode.ports import Done, Hello
 from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.node import Node
 from kvnode.replica.requests.service import LEVELS
+from kvnode.wire_limits import ADDRESSES_MAX
 
 ASK_TIMEOUT_S = 1.0
 """Per round of questions; there are two."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode.bounds import ENTRY_BYTES_MAX
 from kvnode.config import Config
+from kvnode.wire_limits import ENTRY_BYTES_MAX
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

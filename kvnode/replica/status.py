@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kvnode.levels import version_of
+from kvnode.feature_levels import version_of
 from kvnode.raft.types import Index, Member
-from kvnode.replica.contact import LeaderContact
 from kvnode.replica.facade import MemberStatus, Status
+from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.membership.addresses import AddressBook, shown_address
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.node import Node

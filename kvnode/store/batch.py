@@ -18,7 +18,9 @@ from struct import Struct
 from typing import Any, Final
 from zlib import crc32
 
-from kvnode.store.change_records import (
+from kvnode.scheduling.steps import Steps, finish
+from kvnode.store.changes import Change, KeyChange, TtlChange
+from kvnode.store.encoding.history import (
     CHANGE_OVERHEAD,
     REVISION_HEAD,
     REVISION_VERSION,
@@ -26,9 +28,7 @@ from kvnode.store.change_records import (
     decode_change,
     encode_revision,
 )
-from kvnode.store.changes import Change, KeyChange, TtlChange
-from kvnode.store.engine import Prepared, Rows, Source, Write
-from kvnode.store.records import (
+from kvnode.store.encoding.records import (
     DELAY_ORDER,
     DELAYS,
     DIGEST_MASK,
@@ -54,8 +54,8 @@ from kvnode.store.records import (
     named,
     order_key,
 )
+from kvnode.store.engine import Prepared, Rows, Source, Write
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps, finish
 
 _COUNTED = tuple(name for name in Meta._fields if name != "applied_index")
 """What a part of a batch hands back when it is merged."""

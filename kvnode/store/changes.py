@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from kvnode.store.records import Session
-from kvnode.store.registry_records import Check
+from kvnode.store.encoding.catalog import Check
+from kvnode.store.encoding.records import Session
 
 
 class KeyChange(NamedTuple):

@@ -11,7 +11,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Final, Protocol
 
-from kvnode.store.steps import Steps
+from kvnode.scheduling.steps import Steps
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes the key."""

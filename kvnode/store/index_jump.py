@@ -12,10 +12,10 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Final
 
-from kvnode.store import restore
 from kvnode.store.batch import Batch
+from kvnode.store.commands import restore
+from kvnode.store.encoding.records import INDEXES, encode_tombstone, key_range
 from kvnode.store.engine import Engine
-from kvnode.store.records import INDEXES, encode_tombstone, key_range
 from kvnode.store.store import read_meta
 
 _NO_RESTORE: Final = "00000000-0000-0000-0000-000000000000"

@@ -12,8 +12,8 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
+from kvnode.store.encoding.records import KV, key_range, successor
 from kvnode.store.engine import EngineSnapshot
-from kvnode.store.records import KV, key_range, successor
 
 SKIP_AFTER_ROWS: Final = 16
 """So many rows under a cut name are read one by one before the rest is jumped over: a jump costs about as

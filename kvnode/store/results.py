@@ -5,9 +5,9 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from kvnode.levels import as_written, since
-from kvnode.store.records import KVPair
-from kvnode.store.registry_records import AnyRecord
+from kvnode.feature_levels import as_written, since
+from kvnode.store.encoding.catalog import AnyRecord
+from kvnode.store.encoding.records import KVPair
 
 
 class RefusalReason(IntEnum):

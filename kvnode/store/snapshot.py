@@ -17,15 +17,15 @@ from typing import Final
 from zlib import crc32
 
 from kvnode.errors import CorruptLog, InvariantBroken
-from kvnode.store.change_records import (
+from kvnode.store.encoding.catalog import bound_keys
+from kvnode.store.encoding.history import (
     change_bytes,
     decode_change,
     decode_change_key,
     decode_revision,
     decode_revision_key,
 )
-from kvnode.store.engine import Engine, EngineSnapshot, Write
-from kvnode.store.records import (
+from kvnode.store.encoding.records import (
     BOUND,
     BY_NAME,
     BY_SERVICE,
@@ -58,7 +58,7 @@ from kvnode.store.records import (
     encode_meta,
     mark_of,
 )
-from kvnode.store.registry_records import bound_keys
+from kvnode.store.engine import Engine, EngineSnapshot, Write
 
 CHUNK_BYTES: Final = 256 * 1024
 """A chunk is closed once its rows have reached this size; a row that is larger has one for itself, so that

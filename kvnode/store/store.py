@@ -10,14 +10,10 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from kvnode.errors import CorruptLog
-from kvnode.store import (
-    control,
-    history,
-    idempotency,
-    restore,
-    txn_run,
-)
+from kvnode.scheduling.steps import Steps, finish, free
+from kvnode.store.apply import UNSTORABLE, apply_entries, tell, unstorable
 from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import Registry
 from kvnode.store.changes import (
     Change,
     CheckChange,
@@ -27,12 +23,12 @@ from kvnode.store.changes import (
     SessionChange,
     TtlChange,
 )
-from kvnode.store.commands import Command
-from kvnode.store.engine import Engine
-from kvnode.store.entries import UNSTORABLE, apply_entries, tell, unstorable
-from kvnode.store.kv import KvDeleteTree
-from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, extent_of, parts_of
-from kvnode.store.records import (
+from kvnode.store.commands import cluster, history, idempotency, restore, txn_apply
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDeleteTree
+from kvnode.store.commands.restore import RestoreFinish
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.records import (
     DELAY_ORDER,
     DELAYS,
     IDEMPOTENCY_COUNT,
@@ -55,12 +51,16 @@ from kvnode.store.records import (
     key_range,
     order_stop,
 )
-from kvnode.store.registry_reads import Registry
-from kvnode.store.restore import RestoreFinish
+from kvnode.store.engine import Engine
+from kvnode.store.precompute import (
+    PreparedCommand,
+    PreparedEntry,
+    PreparedTree,
+    extent_of,
+    parts_of,
+)
 from kvnode.store.results import Result, TxnOutcome
 from kvnode.store.snapshot import Dump
-from kvnode.store.steps import Steps, finish, free
-from kvnode.store.txn import Txn
 from kvnode.store.view import View
 
 DIGESTS_KEPT: Final = 1 << 15
@@ -143,7 +143,7 @@ class Store:
 
     def _open(self, engine: Engine) -> None:
         self._meta = read_meta(engine)
-        self._events: tuple[control.Event, ...] | None = None
+        self._events: tuple[cluster.Event, ...] | None = None
         """What ``events`` has read, until it changes."""
         self._ring_first = self._ring_last = self._meta.applied_index
         self._ring[self._ring_first % DIGESTS_KEPT] = self._meta.digest
@@ -485,7 +485,7 @@ class Store:
     def evaluate(self, command: Txn) -> TxnOutcome:
         """Run a transaction on the state of this moment and keep nothing of it."""
         batch = Batch(self.engine, self._meta)
-        return finish(txn_run.evaluate(batch, self._meta.data_index + 1, command))
+        return finish(txn_apply.evaluate(batch, self._meta.data_index + 1, command))
 
     # --- history ---------------------------------------------------------------------------
 
@@ -540,18 +540,18 @@ class Store:
         """Return the same for idempotency keys and ``ReapIdempotencyKeys``."""
         return self.reap_bound(upto, at_most, IDEMPOTENCY_ORDER)
 
-    def autopilot(self) -> control.AutopilotConfiguration | None:
+    def autopilot(self) -> cluster.AutopilotConfiguration | None:
         """Return how the leader looks after the members; None when nobody ever set it."""
-        return control.read_autopilot(self.engine)
+        return cluster.read_autopilot(self.engine)
 
     def level(self) -> int:
         """Return the cluster's feature level."""
-        return control.read_level(self.engine.get)
+        return cluster.read_level(self.engine.get)
 
-    def events(self) -> tuple[control.Event, ...]:
+    def events(self) -> tuple[cluster.Event, ...]:
         """Return the newest events, oldest first."""
         if self._events is None:
-            self._events = control.read_events(self.engine)
+            self._events = cluster.read_events(self.engine)
         return self._events
 
     def view(self) -> View:

@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import closing
 
+from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.engine import EngineSnapshot, Row, Rows, in_parts
-from kvnode.store.paging import Page, PageWalk
-from kvnode.store.records import (
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.txn import Txn
+from kvnode.store.commands.txn_apply import evaluate
+from kvnode.store.encoding.records import (
     HELD,
     KEY_MODIFY,
     KEY_MODIFY_AT,
@@ -28,11 +30,9 @@ from kvnode.store.records import (
     decode_tombstone,
     key_range,
 )
-from kvnode.store.registry_reads import Registry
+from kvnode.store.engine import EngineSnapshot, Row, Rows, in_parts
+from kvnode.store.paging import Page, PageWalk
 from kvnode.store.results import TxnOutcome
-from kvnode.store.steps import Steps
-from kvnode.store.txn import Txn
-from kvnode.store.txn_run import evaluate
 
 Visitor = Callable[[bytes, bytes], None]
 """Called with the raw key (see ``records``) and the record of each row, in byte order."""

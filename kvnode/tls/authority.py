@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvnode.errors import BadRequest
-from kvnode.texts import decode_text
+from kvnode.text.decoding import decode_text
 
 CA_DAYS = 3650
 CERT_DAYS = 365

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from kvnode.errors import SettingError
 from kvnode.tls.names import certificate_names
 from kvnode.tls.pem import mistaken_form
-from kvnode.tls.rules import client_context, server_context
+from kvnode.tls.ssl_context import client_context, server_context
 
 _NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME, which Python has no name for."""

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from kvnode.addresses import listen_hosts
-from kvnode.tls.rules import reason_of
+from kvnode.net.addresses import listen_hosts
+from kvnode.tls.ssl_context import reason_of
 from kvnode.tls.transport import TlsTransport
 
 HANDSHAKE_BYTE = 0x16
@@ -86,7 +86,7 @@ class TlsListener:
         """The port, once started."""
 
     async def start(self, host: str, port: int, backlog: int = 100) -> None:
-        """Listen, see ``kvnode.addresses.listen_hosts``; port 0 takes a free one.
+        """Listen, see ``kvnode.net.addresses.listen_hosts``; port 0 takes a free one.
 
         Raises:
             OSError: An address cannot be bound.

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from kvnode.addresses import listen_hosts
+from kvnode.net.addresses import listen_hosts
 
 ACCEPTS_PER_TURN = 64
 """Each takes some 50 µs."""
@@ -35,7 +35,7 @@ class PlainListener:
         """The port, once started."""
 
     async def start(self, hosts: str, port: int, backlog: int = 100) -> None:
-        """Listen, see ``kvnode.addresses.listen_hosts``; port 0 takes a free one.
+        """Listen, see ``kvnode.net.addresses.listen_hosts``; port 0 takes a free one.
 
         Raises:
             OSError: An address cannot be bound.

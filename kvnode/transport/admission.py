@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from kvnode.cluster_ids import is_successor
-from kvnode.levels import too_old
+from kvnode.feature_levels import too_old
+from kvnode.net.cluster_ids import is_successor
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.transport.handshake import PROTOCOL_OLDEST, Greeting, Lane, Refusal

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import Any, Final, get_type_hints
 
 from kvnode import errors
-from kvnode.bounds import MEMBERSHIP_BYTES_MAX
 from kvnode.errors import (
     KvnodeError,
     NotLeader,
@@ -48,6 +47,7 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
+from kvnode.wire_limits import MEMBERSHIP_BYTES_MAX
 
 INT_LIMIT: Final = 2**63
 NODE_ID_LEN_MAX: Final = 64

@@ -19,9 +19,9 @@ from kvnode.errors import (
     PeerUnreachable,
     RemoteProtocolError,
 )
+from kvnode.net.keepalive import notice_lost_host
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
-from kvnode.sockets import notice_lost_host
 from kvnode.transport import framing
 from kvnode.transport.codec import decode_error, encode_error
 from kvnode.transport.framing import (

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from kvnode.addresses import Address
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
+from kvnode.net.addresses import Address
 from kvnode.ports import Done, Hello
 from kvnode.transport.connection import Connection, Hub
 from kvnode.transport.handshake import Lane

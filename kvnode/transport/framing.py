@@ -12,13 +12,13 @@ from typing import Any, Final
 
 import msgpack
 
-from kvnode.bounds import (
+from kvnode.errors import LocalProtocolError, RemoteProtocolError
+from kvnode.wire_limits import (
     APPEND_ENTRIES_TAKEN_MAX,
     ARRAY_LEN_MAX,
     FRAME_BYTES_MAX,
     MAP_LEN_MAX,
 )
-from kvnode.errors import LocalProtocolError, RemoteProtocolError
 
 HEADER_BYTES: Final = 4
 HELLO_BYTES_MAX: Final = 4096

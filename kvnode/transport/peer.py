@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from kvnode.backoff import Backoff
 from kvnode.errors import KvnodeError, PeerUnreachable
+from kvnode.net.backoff import Backoff
 from kvnode.ports import Done
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.transport.connection import Connection

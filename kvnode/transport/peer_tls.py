@@ -12,11 +12,11 @@ import ssl
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from kvnode.addresses import parse_address
+from kvnode.net.addresses import parse_address
 from kvnode.ports import Hello
 from kvnode.tls.contexts import Contexts
 from kvnode.tls.names import certificate_names, matches
-from kvnode.tls.rules import reason_of
+from kvnode.tls.ssl_context import reason_of
 from kvnode.transport.handshake import Refusal
 
 PLAIN_REFUSED = (

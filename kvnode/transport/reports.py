@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 import structlog
 
-from kvnode.cluster_ids import is_successor
 from kvnode.errors import RemoteProtocolError
+from kvnode.net.cluster_ids import is_successor
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.tls.listener import Refusal as HandshakeRefusal

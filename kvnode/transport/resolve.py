@@ -14,8 +14,8 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from kvnode.addresses import Address, is_ip, parse_address
 from kvnode.errors import PeerUnreachable
+from kvnode.net.addresses import Address, is_ip, parse_address
 
 LOOKUPS_MAX: Final = 32
 CANDIDATES_MAX: Final = 8

@@ -33,7 +33,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import RemoteProtocolError, SettingError
-from kvnode.texts import BYTE_ORDER_MARK, trim
+from kvnode.text.decoding import BYTE_ORDER_MARK, trim
 from kvnode.transport import framing
 
 ALLOW_NONE: Final = "allow-none"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode.bounds import ASKS_MAX, FRAME_BYTES_MAX, UNSENT_BYTES_MAX
+from kvnode.wire_limits import ASKS_MAX, FRAME_BYTES_MAX, UNSENT_BYTES_MAX
 
 MIB = 1024 * 1024
 

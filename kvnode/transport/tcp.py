@@ -11,8 +11,6 @@ import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
-from kvnode.addresses import Address, parse_address
-from kvnode.cluster_ids import is_successor
 from kvnode.errors import (
     KvnodeError,
     LocalProtocolError,
@@ -20,6 +18,8 @@ from kvnode.errors import (
     PeerUnreachable,
     RemoteProtocolError,
 )
+from kvnode.net.addresses import Address, parse_address
+from kvnode.net.cluster_ids import is_successor
 from kvnode.ports import Done, Hello, Timer, TransportHandler
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta

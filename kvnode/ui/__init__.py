@@ -3,7 +3,7 @@
 What it is
 ----------
 One page for people: keys, locks, services, and the cluster's members. The files are served by
-``kvnode.http.routes.pages`` from this package, below ``/ui/``. There is no framework, and what is here is
+``kvnode.http.routes.ui`` from this package, below ``/ui/``. There is no framework, and what is here is
 what the browser runs.
 
 ====================  ==============================================================

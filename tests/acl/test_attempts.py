@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvnode.acl.documents import Token, hashed, to_document
-from kvnode.http.needs import anybody, by_data
-from kvnode.store.acl import AclPut, AclWrite, read_acl_index
+from kvnode.acl.models import Token, hashed, to_document
+from kvnode.http.route_permissions import anybody, by_data
+from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index
 
 NARROW = 'key_prefix "other/" { policy = "write" } node_prefix "other" { policy = "write" }'
 """Rules that allow nothing of what is attempted."""

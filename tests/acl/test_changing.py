@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.store.acl import AclWrite
-from kvnode.store.commands import Command
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvSet
 from tests.acl.conftest import Ruled
 
 MANAGES = 'acl = "write"\noperator = "write"'

@@ -7,14 +7,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.acl import authorizer, directory
-from kvnode.acl.documents import Grants, Policy, Role, Token, put
+from kvnode.acl import authorizer, lookup
+from kvnode.acl.models import Grants, Policy, Role, Token, put
 from kvnode.acl.rules import Access, Rule
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
-from kvnode.http.acl.rows import without_method
-from kvnode.store.acl import AclWrite
-from kvnode.store.steps import finish
+from kvnode.http.routes.acl_crud import without_method
+from kvnode.scheduling.steps import finish
+from kvnode.store.commands.acl import AclWrite
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 
@@ -28,22 +28,22 @@ def test_a_name_is_found_without_reading_all_others_in_full(
     store = Store(MemoryEngine())
     store.apply_batch([(1, AclWrite(0, tuple(map(put, [*roles, Policy("p", "role-8")]))))])
     read: list[str] = []
-    real = directory.from_row
+    real = lookup.from_row
 
     def counted(kind: Any, row: Any) -> Any:
         read.append(row.row_id)
         return real(kind, row)
 
-    monkeypatch.setattr(directory, "from_row", counted)
-    found = directory.find_named(store.engine, Role, "role-77")
+    monkeypatch.setattr(lookup, "from_row", counted)
+    found = lookup.find_named(store.engine, Role, "role-77")
     assert found is not None
     assert found.row_id == "id-077"
     assert read == ["id-005", "id-077"]
-    assert directory.find_named(store.engine, Role, "role") is None
-    assert directory.find_named(store.engine, Role, directory.MANAGEMENT.name) is None
-    assert directory.find_named(store.engine, Policy, "role-8") is not None
-    builtin = directory.find_named(store.engine, Policy, directory.MANAGEMENT.name)
-    assert builtin is directory.MANAGEMENT
+    assert lookup.find_named(store.engine, Role, "role") is None
+    assert lookup.find_named(store.engine, Role, lookup.MANAGEMENT.name) is None
+    assert lookup.find_named(store.engine, Policy, "role-8") is not None
+    builtin = lookup.find_named(store.engine, Policy, lookup.MANAGEMENT.name)
+    assert builtin is lookup.MANAGEMENT
 
 
 def test_rows_are_written_and_removed_a_step_each() -> None:
@@ -53,7 +53,7 @@ def test_rows_are_written_and_removed_a_step_each() -> None:
     store = Store(MemoryEngine())
     for entry in ((1, AclWrite(0, tuple(map(put, roles)))), (2, AclWrite(1, (), removals))):
         assert len(list(store.applying([entry]))) >= len(roles)
-    assert not list(directory.find_all(store.engine, Role))
+    assert not list(lookup.find_all(store.engine, Role))
 
 
 def test_lengths_of_prefixes_are_not_sorted_for_each_rule(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -81,8 +81,8 @@ def test_an_auth_method_is_deleted_without_decoding_tokens(
     ]
     store = Store(MemoryEngine())
     store.apply_batch([(1, AclWrite(0, tuple(map(put, tokens))))])
-    decode = Mock(wraps=directory.from_row)
-    monkeypatch.setattr(directory, "from_row", decode)
+    decode = Mock(wraps=lookup.from_row)
+    monkeypatch.setattr(lookup, "from_row", decode)
     change = finish(without_method("gone", store.engine))
     own = [("token", "own"), ("token", "quoting-own"), ("secret", "s"), ("secret", "w")]
     assert change.removals == [("auth-method", "gone"), *own]
@@ -97,7 +97,7 @@ def test_a_long_policy_is_not_read_anew_for_each_token(monkeypatch: pytest.Monke
     monkeypatch.setattr("kvnode.acl.rules.parse_hcl", parse)
     for name in "abc":
         token = Token(name, name, grants=Grants(("p",)))
-        assert len(list(directory.rules_of(store.engine, token, "dc1"))) == 1000
+        assert len(list(lookup.rules_of(store.engine, token, "dc1"))) == 1000
     assert parse.call_count == 1
 
 
@@ -106,9 +106,9 @@ def test_token_with_a_policy_that_cannot_be_parsed_is_rejected() -> None:
     broken = Policy("p", "broken", rules='{"key": {"a": {"policy": "deny"},}}')
     store = Store(MemoryEngine())
     store.apply_batch([(1, AclWrite(0, (put(broken), put(Role("r", "r", "", Grants(("p",)))))))])
-    token = Token("t", "s", grants=Grants((directory.MANAGEMENT.row_id,)), roles=("r",))
+    token = Token("t", "s", grants=Grants((lookup.MANAGEMENT.row_id,)), roles=("r",))
     with pytest.raises(PermissionDenied, match='policy "broken" has a syntax error'):
-        list(directory.rules_of(store.engine, token, "dc1"))
+        list(lookup.rules_of(store.engine, token, "dc1"))
 
 
 def test_many_rules_are_not_merged_anew_for_each_token(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.directory import find_all, rules_of
-from kvnode.acl.documents import (
+from kvnode.acl.filtered_store import SeenStore
+from kvnode.acl.lookup import find_all, rules_of
+from kvnode.acl.models import (
     SECRET,
     AuthMethod,
     BindingRule,
@@ -23,13 +24,12 @@ from kvnode.acl.documents import (
     put,
     token_rows,
 )
-from kvnode.acl.seen import SeenStore
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
-from kvnode.http.acl import bodies, rows
 from kvnode.http.operations import Request
+from kvnode.http.routes import acl_crud, acl_requests
 from kvnode.net.api_error import Refusal
-from kvnode.store.acl import AclPut, AclWrite, read_acl_rows
+from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_rows
 from tests.acl.conftest import Ruled
 from tests.http.fake_replica import FakeReplica
 from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure
@@ -53,7 +53,7 @@ def fill(replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:
         )
         for number in range(ROWS):
             log_in(replica, method, f"{method}-{number}")
-    monkeypatch.setattr(rows, "_ROWS_A_TURN", 50)
+    monkeypatch.setattr(acl_crud, "_ROWS_A_TURN", 50)
     counted = Counted()
     counted.watch(memory.MemoryEngine, monkeypatch)
     return counted
@@ -69,8 +69,8 @@ def assert_one_is_left(replica: FakeReplica) -> None:
 
 async def delete(replica: Any, seen: Any = None) -> None:
     request = Request("DELETE", b"", b"", {}, b"", store=seen or (lambda: replica.store))
-    plan = partial(rows.without_method, "gone")
-    assert (await rows.AclRows(replica).change_in_turns(request, plan)).status == 200
+    plan = partial(acl_crud.without_method, "gone")
+    assert (await acl_crud.AclRows(replica).change_in_turns(request, plan)).status == 200
 
 
 async def test_the_tokens_of_a_method_are_found_in_turns_and_go_in_one_entry(
@@ -148,11 +148,13 @@ async def test_rules_that_are_written_are_read_once_and_not_by_the_loop(
     replica: Any = FakeReplica()
     readers = note_readers(monkeypatch)
     body = json.dumps({"Name": "p", "Rules": long_rules(last)}).encode()
-    members = bodies.read_members(body, "Policy")
-    writing = rows.AclRows(replica).change_after(
-        partial(bodies.read_ahead, members),
+    members = acl_requests.read_members(body, "Policy")
+    writing = acl_crud.AclRows(replica).change_after(
+        partial(acl_requests.read_ahead, members),
         Request("PUT", b"", b"", {}, body, store=lambda: replica.store),
-        lambda engine: rows.replacing(None, bodies.read_policy(members, engine, "id"), str),
+        lambda engine: acl_crud.replacing(
+            None, acl_requests.read_policy(members, engine, "id"), str
+        ),
     )
     if last == "read":
         await writing

@@ -13,10 +13,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from structlog.testing import capture_logs
 
-from kvnode.acl.directory import find_all
-from kvnode.acl.documents import Token, hashed, token_rows
+from kvnode.acl.lookup import find_all
+from kvnode.acl.models import Token, hashed, token_rows
 from kvnode.auth.key_sets import KeySets, Source
-from kvnode.store.acl import AclWrite
+from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 
 KEY = ec.generate_private_key(ec.SECP256R1())

@@ -9,15 +9,15 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.commands import NEEDS, OperationsDenied, judge_operations, visible
+from kvnode.acl.permissions import NEEDS, OperationsDenied, judge_operations, visible
 from kvnode.acl.rules import Access, Rule
 from kvnode.replica.facade import Consistency
-from kvnode.store import registry_reads
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import AnyRecord, Check, Node, Service
+from kvnode.store import catalog_reads
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.acl.conftest import Ruled
 from tests.store.memory import MemoryEngine
 
@@ -167,8 +167,8 @@ def test_ids_are_found_by_one_look_at_all_nodes_without_decoding_them(
     nodes = [Node(f"Id-{at}" if at else "", f"n{at}", "10.0.0.1") for at in range(100)]
     store = Store(MemoryEngine())
     store.apply_batch([(at, Register(node.name, node)) for at, node in enumerate(nodes, 1)])
-    decode = Mock(wraps=registry_reads.decode_node)
-    monkeypatch.setattr(registry_reads, "decode_node", decode)
+    decode = Mock(wraps=catalog_reads.decode_node)
+    monkeypatch.setattr(catalog_reads, "decode_node", decode)
     needs = NEEDS[Register](Register("new", Node("Id-7", "new", "")), store)
     assert [need.name for need in needs] == [b"new", b"n7"]
     assert decode.call_count == 1

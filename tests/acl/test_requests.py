@@ -7,9 +7,9 @@ import uuid
 from datetime import UTC, datetime, timedelta
 
 from kvnode import limits
-from kvnode.acl.directory import find
-from kvnode.acl.documents import MANAGEMENT_ID, BindingRule, Token, hashed, put, token_rows
-from kvnode.store.acl import AclWrite
+from kvnode.acl.lookup import find
+from kvnode.acl.models import MANAGEMENT_ID, BindingRule, Token, hashed, put, token_rows
+from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 from tests.acl.conftest import MANAGEMENT, Ruled
 from tests.acl.test_login import CONFIG, login, prepare, signed

@@ -7,13 +7,13 @@ import random
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.filtered_store import SeenStore
 from kvnode.acl.rules import Access, Rule
-from kvnode.acl.seen import SeenStore
+from kvnode.store.commands.history import Position, TrimHistory
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.records import KV, RELEASE, TOMBSTONES, key_range
 from kvnode.store.engine import Rows
-from kvnode.store.history import Position, TrimHistory
-from kvnode.store.kv import KvDelete, KvSet
-from kvnode.store.locks import SessionCreate
-from kvnode.store.records import KV, RELEASE, TOMBSTONES, key_range
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 

@@ -7,19 +7,18 @@ from typing import Any, cast
 
 import pytest
 
-from kvnode.acl.documents import KINDS, Token, hashed, token_rows
-from kvnode.auth import freshness
+from kvnode.acl.models import KINDS, Token, hashed, token_rows
+from kvnode.auth import enforcer, freshness
 from kvnode.auth.audit import Caller
-from kvnode.http import access
-from kvnode.http.acl.rows import rows_of
+from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response
 from kvnode.http.operations import Read
-from kvnode.http.query import parse_options
+from kvnode.http.query_options import parse_options
+from kvnode.http.routes.acl_crud import rows_of
 from kvnode.http.runner import Runner
-from kvnode.levels import LEVEL
-from kvnode.store.acl import AclWrite, read_acl_index, read_acl_row
-from kvnode.store.control import RaiseLevel
+from kvnode.store.commands.acl import AclWrite, read_acl_index, read_acl_row
+from kvnode.store.commands.cluster import RaiseLevel
 from tests.replica.harness import Cluster, Machine
 
 AGE_S = 2.0
@@ -35,7 +34,7 @@ class Door:
     def __init__(self, machine: Machine) -> None:
         settings = HttpSettings(acl_enabled=True, acl_default_policy="allow", acl_audit="off")
         self._clock = machine.clock
-        control = access.AccessControl(machine.replica, settings, machine.clock.time)
+        control = enforcer.AccessControl(machine.replica, settings, machine.clock.time)
         control.freshness.start(machine.clock)
         self._runner = Runner(
             machine.replica, cast("Any", None), cast("Any", None), settings, control

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from kvnode.acl.directory import find_all
-from kvnode.acl.documents import Role, Token, put
+from kvnode.acl.lookup import find_all
+from kvnode.acl.models import Role, Token, put
 from kvnode.errors import PermissionDenied
-from kvnode.http.acl import token_writer
-from kvnode.store.acl import AclWrite
+from kvnode.http.routes import token_writer
+from kvnode.store.commands.acl import AclWrite
 from tests.http.fake_replica import FakeReplica
 
 

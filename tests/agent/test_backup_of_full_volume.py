@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from typer.testing import CliRunner, Result
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 from tests.agent.test_full_volumes import fill, free_bytes, relieve, text_of, volume
 from tests.chaos.processes import Cluster, Node, cluster
 

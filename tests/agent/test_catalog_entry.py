@@ -10,9 +10,9 @@ import pytest
 from kvnode.agent import catalog_entry
 from kvnode.agent.background import background
 from kvnode.agent.catalog_entry import CatalogEntry
+from kvnode.catalog.serializers import node_meta
 from kvnode.errors import NoLeader
-from kvnode.http.registry.registry_json import node_meta
-from kvnode.store.registry import Deregister
+from kvnode.store.commands.catalog import Deregister
 from tests.http.fake_replica import REGISTERED, FakeReplica
 
 NODE = "kvnode-0"

@@ -7,7 +7,7 @@ import pytest
 from kvnode.agent import change_times
 from kvnode.agent.change_times import ChangeTimes
 from kvnode.errors import NoLeader
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from tests.http.fake_replica import FakeReplica
 
 

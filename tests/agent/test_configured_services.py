@@ -14,8 +14,8 @@ from kvnode.agent.background import background
 from kvnode.agent.configured_services import ConfiguredServices
 from kvnode.config import Definition, load
 from kvnode.errors import LevelTooLow, NoLeader
-from kvnode.store.registry import Register, UpdateCheck
-from kvnode.store.registry_records import Service
+from kvnode.store.commands.catalog import Register, UpdateCheck
+from kvnode.store.encoding.catalog import Service
 from tests.http.fake_replica import FakeReplica
 
 NODE = "kvnode-0"

@@ -16,21 +16,21 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from kvnode.agent.disaster_recovery import open_survivor
-from kvnode.cli.commands import app
-from kvnode.cluster_ids import is_successor, new_successor_id
+from kvnode.cli.app import app
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.identity import read_identity
 from kvnode.disk.journal import Save, open_journal
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.errors import Compacted, RecoveryUnfinished
+from kvnode.net.cluster_ids import is_successor, new_successor_id
 from kvnode.raft.types import Entry, EntryKind, Index
 from kvnode.replica.codec import encode
-from kvnode.store.commands import Command
-from kvnode.store.history import Position
-from kvnode.store.kv import KvSet
-from kvnode.store.records import KV, encode_key
-from kvnode.store.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.history import Position
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.store.encoding.records import KV, encode_key
 from kvnode.store.snapshot import encode_rows
 from kvnode.store.store import Store
 from tests.chaos.processes import running

@@ -13,11 +13,11 @@ import pytest
 
 from kvnode.agent import health_checks
 from kvnode.agent.health_checks import CheckRunner, Finding, Tally
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import Check, CheckDefinition
-from kvnode.store.registry_records import Service as ServiceRecord
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.encoding.catalog import Check, CheckDefinition
+from kvnode.store.encoding.catalog import Service as ServiceRecord
 from kvnode.tls.authority import make_ca, make_certificate
-from kvnode.tls.rules import trusting_context
+from kvnode.tls.ssl_context import trusting_context
 from tests.http.fake_replica import FakeReplica
 
 

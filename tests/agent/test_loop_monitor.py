@@ -11,7 +11,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.agent.loop_monitor import LoopMonitor
-from kvnode.store.steps import Steps, finish
+from kvnode.scheduling.steps import Steps, finish
 
 pytestmark = pytest.mark.skipif(
     not hasattr(time, "pthread_getcpuclockid"), reason="no processor time of one thread"
@@ -76,7 +76,7 @@ async def test_the_line_says_what_the_turn_did(long: Callable[[], object]) -> No
         yield
 
     _, lines = await watched(lambda: finish(steps()))
-    assert "store.steps:finish" in [line["doing"] for line in lines]
+    assert "scheduling.steps:finish" in [line["doing"] for line in lines]
 
 
 async def test_a_cause_is_logged_once_a_minute_and_counted_each_time() -> None:

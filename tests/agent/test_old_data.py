@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.agent import old_data
+from kvnode.agent import quarantine_cleanup
 from kvnode.agent.background import background
-from kvnode.agent.old_data import OldData
+from kvnode.agent.quarantine_cleanup import OldData
 
 NOW = 1_000_000.0
 
@@ -49,7 +49,7 @@ def test_damaged_and_present_data_stay(tmp_path: Path) -> None:
 async def test_nothing_is_removed_before_the_node_has_everything(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(old_data, "INTERVAL_S", 0.001)
+    monkeypatch.setattr(quarantine_cleanup, "INTERVAL_S", 0.001)
     old = made(tmp_path, "set-aside-a", 1e6)
     asked = 0
 

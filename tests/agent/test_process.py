@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.agent.process import Process
 from kvnode.config import Config
-from kvnode.logs import Logs
+from kvnode.process.logs import Logs
 
 
 async def until(condition: Callable[[], bool]) -> None:

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from kvnode.agent import waiting_for_room
-from kvnode.agent.waiting_for_room import begin_waiting, wait_for_room
+from kvnode.agent import wait_for_space
+from kvnode.agent.wait_for_space import begin_waiting, wait_for_room
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, MustStop
 
 RESERVE = 16 << 20
@@ -17,9 +17,9 @@ RESERVE = 16 << 20
 def free(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """What is free at each look; the last number stays."""
     looks = [0]
-    monkeypatch.setattr(waiting_for_room, "INTERVAL_S", 0.001)
+    monkeypatch.setattr(wait_for_space, "INTERVAL_S", 0.001)
     monkeypatch.setattr(
-        waiting_for_room, "_look", lambda _: (looks.pop(0) if looks[1:] else looks[0], RESERVE)
+        wait_for_space, "_look", lambda _: (looks.pop(0) if looks[1:] else looks[0], RESERVE)
     )
     monkeypatch.delenv("_KVNODE_WAITS_FOR_ROOM", raising=False)
     return looks

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from kvnode.archive import Meta, open_container, write_container
+from kvnode.backup.archive import Meta, open_container, write_container
 from kvnode.errors import BadArchive, DiskNearlyFull, InvariantBroken
 from tests.archive.archives import archive, meta, state, sums, take_apart, tar
 

@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from kvnode.archive import Loaded, Meta, load, state_chunks, write_container
-from kvnode.archive.load import PIECE_BYTES
+from kvnode.backup.archive import Loaded, Meta, load, state_chunks, write_container
+from kvnode.backup.archive.load import PIECE_BYTES
 from kvnode.errors import BadArchive
 from kvnode.limits import ARCHIVE_MEMORY
-from kvnode.store.commands import Command
-from kvnode.store.fields import INT64_MAX
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, KvPut, SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, KV, RELEASE, SESSIONS, decode_key, ttl_of
-from kvnode.store.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
+from kvnode.store.encoding.records import DELETE, KV, RELEASE, SESSIONS, decode_key, ttl_of
+from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.snapshot import read_chunk
 from kvnode.store.store import Store
 from tests.archive.archives import CONSUL, HEADER, ID, SESSION, key, pack, state, take_apart
@@ -260,7 +260,9 @@ def test_what_cannot_be_is_refused_before_any_piece(content: bytes) -> None:
 
 def test_what_is_held_in_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """RC-67: what has no order, and sessions; keys in order may be as many as one likes."""
-    module = importlib.import_module("kvnode.archive.load")  # its name is also the function's
+    module = importlib.import_module(
+        "kvnode.backup.archive.load"
+    )  # its name is also the function's
     monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=4000))
     monkeypatch.setattr(module, "UNSORTED_KEYS_MAX", 3)
     ids = [b"%08d-0000-4000-8000-000000000000" % number for number in range(4)]
@@ -278,7 +280,7 @@ def test_a_record_with_too_many_values_is_rejected_without_being_decoded(
     place: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An empty array takes one byte in the file and 64 in memory."""
-    module = importlib.import_module("kvnode.archive.state")
+    module = importlib.import_module("kvnode.backup.archive.state")
     limit = module.ARCHIVE_RECORD_VALUES._replace(maximum=5000)
     monkeypatch.setattr(module, "ARCHIVE_RECORD_VALUES", limit)
     assert loaded(state([key(b"a", bytes(100_000))])).keys == 1, "a long value counts once"
@@ -294,7 +296,7 @@ def test_a_record_with_too_many_values_is_rejected_without_being_decoded(
 
 
 def test_a_record_above_the_size_limit_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    module = importlib.import_module("kvnode.archive.state")
+    module = importlib.import_module("kvnode.backup.archive.state")
     monkeypatch.setattr(module, "ARCHIVE_RECORD", module.ARCHIVE_RECORD._replace(maximum=1 << 20))
     assert loaded(state([(12, {b"a": [bytes(1000)] * 900})] * 4)).skipped == {"Intention": 4}
     with pytest.raises(BadArchive, match="the size of one record"):
@@ -308,7 +310,7 @@ def registered(node: bytes, **members: Any) -> tuple[int, dict[bytes, Any]]:
 
 def test_only_nodes_without_an_agent_are_held_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a large cluster, hardly any."""
-    module = importlib.import_module("kvnode.archive.load")
+    module = importlib.import_module("kvnode.backup.archive.load")
     monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=10_000))
     agent = {b"CheckID": b"serfHealth", b"Name": b"Serf Health Status"}
     service = {b"ID": b"s", b"Service": b"s"}

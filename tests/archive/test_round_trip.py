@@ -10,11 +10,11 @@ from uuid import uuid4
 
 import pytest
 
-from kvnode.levels import LEVEL
-from kvnode.store.control import RaiseLevel
-from kvnode.store.records import ACL, DELAYS, decode_delay
-from kvnode.store.registry import Deregister
-from kvnode.store.registry_records import MEMBER_CHECK
+from kvnode.feature_levels import LEVEL
+from kvnode.store.commands.catalog import Deregister
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.encoding.catalog import MEMBER_CHECK
+from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
 from tests.acl.conftest import MANAGEMENT, Ruled
 from tests.archive.random_writes import Ask, RandomWrites, dump, jwt_config

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from kvnode.http.completion import wait_for
-from kvnode.levels import LEVEL
-from kvnode.store.control import RaiseLevel
+from kvnode.feature_levels import LEVEL
+from kvnode.replica.futures import wait_for
+from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT, Ruled, ruled
 from tests.acl.test_login import serve
 from tests.http.conftest import Start, start

@@ -9,9 +9,9 @@ import uuid
 import jwt
 import pytest
 
-from kvnode.acl.documents import BindingRule, put
-from kvnode.store.acl import AclWrite
-from kvnode.store.control import RaiseLevel
+from kvnode.acl.models import BindingRule, put
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT
 from tests.acl.test_login import CONFIG, KEY, login, signed
 from tests.conformance.conftest import consul

@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from kvnode.store.acl import read_acl_index
-from kvnode.store.locks import SessionCreate
-from kvnode.store.records import RELEASE
+from kvnode.store.commands.acl import read_acl_index
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.records import RELEASE
 from tests.acl.conftest import MANAGEMENT
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.conformance.conftest import consul

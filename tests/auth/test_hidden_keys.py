@@ -8,13 +8,13 @@ import random
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.commands import with_hidden_ranges
+from kvnode.acl.permissions import with_hidden_ranges
 from kvnode.acl.rules import Access, Rule
 from kvnode.limits import HIDDEN_RANGES
 from kvnode.replica.codec import decode_foreign, encode
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.store.memory import MemoryEngine
 

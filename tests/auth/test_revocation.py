@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvnode.acl.documents import Token
+from kvnode.acl.models import Token
 from kvnode.auth import revocation
 from tests.acl.conftest import MANAGEMENT, Ruled
 

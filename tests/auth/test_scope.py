@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import msgpack
 
-from kvnode.acl.documents import Grants, Token
+from kvnode.acl.models import Grants, Token
 from kvnode.auth.scope import idempotency_scope
-from kvnode.levels import level_of
+from kvnode.feature_levels import level_of
 from kvnode.replica.codec import decode_foreign, encode
 from kvnode.replica.facade import Consistency
-from kvnode.store.acl import Permitted
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.acl import Permitted
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvSet
 from tests.auth.conftest import finalize_upgrade, secret_for
 
 RULES = 'session_prefix "" { policy = "write" }\nkey_prefix "" { policy = "write" }'

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.store.control import RaiseLevel
-from kvnode.store.registry import Register
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT, Ruled
 from tests.http.conftest import Start, hurried, start
 from tests.http.fake_replica import REGISTERED

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Check, Node, Service
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import Check, Node, Service
 from tests.backup.conftest import ANOTHER_ID, NewSite, Site, skipped
 from tests.store.checks import check
 

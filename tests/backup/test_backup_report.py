@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from kvnode.archive import state as kinds
+from kvnode.backup.archive import state as kinds
 from kvnode.errors import LevelTooLow
-from kvnode.levels import level_of
-from kvnode.store.kv import KvSet
-from kvnode.store.restore import RestoreFinish
+from kvnode.feature_levels import level_of
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreFinish
 from tests.archive.archives import ID, SESSION, archive, state
 from tests.backup.conftest import PATH, NewSite, Site, skipped
 

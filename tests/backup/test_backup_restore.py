@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from kvnode.acl.documents import Policy, put
+from kvnode.acl.models import Policy, put
 from kvnode.backup import restore as restore_module
 from kvnode.backup import staging
 from kvnode.errors import DiskNearlyFull, LeadershipLost, NoLeader
-from kvnode.store.acl import AclWrite
-from kvnode.store.kv import KvSet
-from kvnode.store.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from tests.archive.archives import archive, key, state
 from tests.backup.conftest import PATH, NewSite, Site
 from tests.store.checks import check

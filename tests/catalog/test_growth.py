@@ -7,12 +7,12 @@ import pytest
 from kvnode import limits
 from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import BadRequest
-from kvnode.store.acl import Permitted
-from kvnode.store.commands import Command
-from kvnode.store.registry import Deregister, Register
-from kvnode.store.registry_records import AnyRecord, Check, Node, Record, Service
+from kvnode.store.commands.acl import Permitted
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Record, Service
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Cluster
 from tests.store.memory import MemoryEngine
 

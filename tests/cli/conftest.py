@@ -19,7 +19,7 @@ import pytest
 import typer.testing
 from typer.testing import CliRunner, Result
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 from tests.launcher import Launched, end_with_parent, launch
 
 START_S = 40.0

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import pytest
 from typer.testing import CliRunner
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 
 _FOR_A_SHELL: Final = frozenset("|&;<>()$`\\*~\n")
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.k8s.charts import HERE, render, the

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from kvnode import stop_signals
+from kvnode.process import signals
 from tests.tls.conftest import Files
 
 pytestmark = pytest.mark.chaos
@@ -80,7 +80,7 @@ def test_a_second_signal_ends_the_node_at_once(leaderless: Any) -> None:
 
 def test_a_signal_that_comes_before_the_node_can_take_it_waits(start: Start) -> None:
     """Held before exec, as by a node that starts over: it stops in good order instead of half-way."""
-    with stop_signals.held():
+    with signals.held():
         node = start("-dev", *PORTS, python=())
         node.process.send_signal(signal.SIGTERM)
     assert node.process.wait(20) == 0

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from typer.testing import CliRunner
 
+from kvnode.cli.app import app
 from kvnode.cli.arguments import Option, WrongArguments, sort
-from kvnode.cli.commands import app
 from tests.cli.conftest import Run
 
 VALUE, SWITCH = Option(True, ""), Option(False, "")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 from tests.cli.proxy import proxied
 
 Run = Callable[..., Result]

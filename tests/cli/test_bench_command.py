@@ -10,7 +10,7 @@ import urllib.request
 import pytest
 
 from kvnode.bench.plan import Operation
-from kvnode.cli.bench import parse_mix
+from kvnode.cli.commands.bench import parse_mix
 from kvnode.errors import BadRequest
 
 

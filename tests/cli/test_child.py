@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.cli.child import Child
-from kvnode.cli.child_guard import Outcome
-from kvnode.cli.program import run_handler
+from kvnode.cli.children.child import Child
+from kvnode.cli.children.child_guard import Outcome
+from kvnode.cli.children.user_command import run_handler
 
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="requires a subreaper and setsid")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 
 
 @pytest.fixture(scope="module")

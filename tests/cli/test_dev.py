@@ -17,7 +17,14 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli.supervisor import AlreadyRunning, Plan, agent_argv, holding, names_in, running
+from kvnode.cli.children.dev_cluster import (
+    AlreadyRunning,
+    Plan,
+    agent_argv,
+    holding,
+    names_in,
+    running,
+)
 from kvnode.config import load
 from tests.ports import free_ports
 

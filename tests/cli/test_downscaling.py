@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.cli import downscaling
-from kvnode.cli.downscaling import scale_down
+from kvnode.cli.commands import scale
+from kvnode.cli.commands.scale import scale_down
 from kvnode.client import RaftPeer
 from kvnode.errors import BadRequest, NotNow
 
@@ -49,7 +49,7 @@ async def scaled(client: Client, to: int, *, name: str = "", timeout_s: float = 
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(downscaling, "_PAUSE_S", 0.01)
+    monkeypatch.setattr(scale, "_PAUSE_S", 0.01)
 
 
 async def test_from_the_top_one_at_a_time_and_nobody_else() -> None:

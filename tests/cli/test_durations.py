@@ -9,7 +9,7 @@ import pytest
 import typer
 from typer.main import get_command
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 from kvnode.cli.durations import duration, seconds
 
 

@@ -10,13 +10,13 @@ import pytest
 
 HEAVY = {
     "aiohttp", "rich", "structlog", "cryptography", "rocksdict", "msgpack",
-    "kvnode.agent", "kvnode.archive", "kvnode.config", "kvnode.http", "kvnode.kubernetes", "kvnode.raft",
+    "kvnode.agent", "kvnode.backup.archive", "kvnode.config", "kvnode.http", "kvnode.kubernetes", "kvnode.raft",
     "kvnode.replica", "kvnode.store", "kvnode.tls", "kvnode.transport",
 }  # fmt: skip
 
 QUICK = {
-    "kvnode", "kvnode.cli", "kvnode.cli.forms", "kvnode.cli.main", "kvnode.cli.quick",
-    "kvnode.cli.request", "kvnode.cli.streams", "kvnode.errors",
+    "kvnode", "kvnode.cli", "kvnode.cli.formatting", "kvnode.cli.main", "kvnode.cli.fast_start.commands",
+    "kvnode.cli.fast_start.request", "kvnode.cli.streams", "kvnode.errors",
 }  # fmt: skip
 """All that the quickest commands load besides the standard library."""
 PARSING = {"kvnode.client", "kvnode.client.results"}

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.cli.child import Child
-from kvnode.cli.program import Program
+from kvnode.cli.children.child import Child
+from kvnode.cli.children.user_command import Program
 
 
 async def test_a_signal_before_the_command_is_known_to_run_is_the_commands(

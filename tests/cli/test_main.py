@@ -15,10 +15,10 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from kvnode import __version__
-from kvnode.cli import agent_command, dev
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
+from kvnode.cli.children.dev_cluster import Plan, agent_argv, make_certificates, urls
+from kvnode.cli.commands import agent, dev
 from kvnode.cli.main import main, version_text
-from kvnode.cli.supervisor import Plan, agent_argv, make_certificates, urls
 from kvnode.config import SETTINGS, SettingError
 
 
@@ -92,7 +92,7 @@ def test_wrong_usage_is_exit_code_2() -> None:
 
 
 def test_the_agents_help_names_every_flag(capsys: pytest.CaptureFixture[str]) -> None:
-    assert agent_command.run(["-help"]) == 0
+    assert agent.run(["-help"]) == 0
     text = capsys.readouterr().out
     assert all(f"  {setting.flag}" in text for setting in SETTINGS.values())
 
@@ -100,7 +100,7 @@ def test_the_agents_help_names_every_flag(capsys: pytest.CaptureFixture[str]) ->
 def test_a_bad_setting_is_exit_code_2_and_names_the_flag(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert agent_command.run(["--data-dir=/x", "-http-port=many"]) == 2
+    assert agent.run(["--data-dir=/x", "-http-port=many"]) == 2
     assert capsys.readouterr().err.startswith("kvnode agent: -http-port: 'many'")
 
 
@@ -113,8 +113,8 @@ def test_signals_wait_from_the_first_moment_on(monkeypatch: pytest.MonkeyPatch) 
         blocked.update(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
         raise SettingError("enough")
 
-    monkeypatch.setattr(agent_command, "load", load)
-    assert agent_command.run([]) == 2
+    monkeypatch.setattr(agent, "load", load)
+    assert agent.run([]) == 2
     assert blocked >= {signal.SIGTERM, signal.SIGINT}
     assert signal.pthread_sigmask(signal.SIG_BLOCK, ()) == before
 

@@ -16,7 +16,7 @@ from urllib.request import urlopen
 import pytest
 from typer.testing import CliRunner, Result
 
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
 from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.cli.s3_proxy import S3Proxy

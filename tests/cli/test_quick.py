@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from kvnode.cli import quick
-from kvnode.cli.cluster import _OPTIONS
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
+from kvnode.cli.connection import _OPTIONS
+from kvnode.cli.fast_start import commands
 
 Quick = Callable[[str, str], tuple[int | None, bytes, bytes]]
 
@@ -51,7 +51,7 @@ get same/a
 def by_quick(capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> Quick:
     def run(address: str, words: str) -> tuple[int | None, bytes, bytes]:
         monkeypatch.setenv("KVNODE_HTTP_ADDR", address)
-        code = quick.run(["kv", *words.split()])
+        code = commands.run(["kv", *words.split()])
         return code, *capfdbinary.readouterr()
 
     return run
@@ -100,7 +100,7 @@ def test_members_are_shown_the_same_way(
 ) -> None:
     monkeypatch.setenv("KVNODE_HTTP_ADDR", cluster_of_one)
     for words in (["members"], ["members", "-o", "json"]):
-        assert quick.run(words) == 0
+        assert commands.run(words) == 0
         told = capfdbinary.readouterr()
         assert told.out == CliRunner().invoke(app, words).stdout_bytes
         assert b"solo" in told.out
@@ -111,7 +111,7 @@ def test_hidden_members_are_no_empty_cluster(
 ) -> None:
     server.answers = [(200, b"[]")]
     monkeypatch.setenv("KVNODE_HTTP_ADDR", address(server))
-    assert quick.run(["members"]) == 0
+    assert commands.run(["members"]) == 0
     assert b"no member that this token may see" in capfdbinary.readouterr().err
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli.render import replace
+from kvnode.cli.commands.render import replace
 from tests.cli.conftest import Run
 
 
@@ -36,7 +36,7 @@ def test_a_file_is_replaced_and_keeps_its_mode(run: Run, tmp_path: Path) -> None
 def test_a_template_that_never_worked_is_not_watched(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.cli.render.end_by_signal", lambda: None)
+    monkeypatch.setattr("kvnode.cli.commands.render.end_by_signal", lambda: None)
     (tmp_path / "a.j2").write_text("{% for %}")
     done = run("render", "--watch", str(tmp_path / "a.j2"), str(tmp_path / "out"))
     assert done.exit_code == 1

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from kvnode.cli.commands import app
-from kvnode.cli.trial_restore import throw_away_cluster
+from kvnode.cli.app import app
+from kvnode.cli.children.trial_restore import throw_away_cluster
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import PermissionDenied
 from tests.archive.archives import CONSUL, archive, key, state

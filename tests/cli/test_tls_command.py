@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from kvnode.cli.cluster import base_addresses
-from kvnode.cli.commands import app
+from kvnode.cli.app import app
+from kvnode.cli.connection import base_addresses
 from kvnode.client.tls import ClientTls
 from kvnode.errors import BadRequest
 from kvnode.tls.authority import make_certificate

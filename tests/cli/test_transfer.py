@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli.watch import variables
+from kvnode.cli.commands.watch import variables
 from kvnode.client import KVPair
 from kvnode.formats.consul import parse
 from tests.cli.conftest import Run

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from kvnode.cli import following, quick
-from kvnode.cli.commands import app
-from kvnode.cli.following import Follower, Place
+from kvnode.cli import key_watcher
+from kvnode.cli.app import app
+from kvnode.cli.fast_start import commands
+from kvnode.cli.key_watcher import Follower, Place
 from kvnode.client import KvnodeClient
 from tests.cli.conftest import START_S, Node
 
@@ -77,7 +78,7 @@ def test_command_fails_without_output(
 
 
 def test_fast_start_fails_too(address: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert quick.run(["kv", "list", "--http-addr", address, "app/"]) == 2
+    assert commands.run(["kv", "list", "--http-addr", address, "app/"]) == 2
     assert "no key under 'app/' may be read" in capsys.readouterr().err
 
 
@@ -110,9 +111,9 @@ async def test_running_watcher_waits_for_a_prefix_that_it_needs_later(
     secret = put(address, "acl/token", {"Policies": [{"Name": "render"}]})["SecretID"]
     put(address, "kv/more/a", 1)
     wider = {"Name": "render", "Rules": 'key_prefix "" { policy = "read" }'}
-    monkeypatch.setattr(following, "SETTLE_S", 0.01)
+    monkeypatch.setattr(key_watcher, "SETTLE_S", 0.01)
     monkeypatch.setattr(
-        following, "say", lambda _: put(address, f"acl/policy/{policy['ID']}", wider)
+        key_watcher, "say", lambda _: put(address, f"acl/policy/{policy['ID']}", wider)
     )
     async with KvnodeClient(address, token=secret) as client:
         follower = Follower(client, lasting=True)

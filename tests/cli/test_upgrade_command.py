@@ -11,9 +11,9 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode import __version__
-from kvnode.cli.commands import app
-from kvnode.cli.upgrade import _sentence
-from kvnode.levels import LEVEL
+from kvnode.cli.app import app
+from kvnode.cli.commands.upgrade import _sentence
+from kvnode.feature_levels import LEVEL
 
 
 def run(address: str, *words: str) -> Any:

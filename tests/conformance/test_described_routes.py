@@ -18,9 +18,9 @@ import pytest
 import requests
 from hypothesis import HealthCheck, Phase, given, settings
 
-from kvnode.go_text import parse_duration_ns
+from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.http import documentation
-from kvnode.http.golang import parse_query
+from kvnode.http.query_string import parse_query
 from tests.chaos.processes import Node
 from tests.ports import free_ports
 

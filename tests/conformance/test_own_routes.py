@@ -9,7 +9,7 @@ import pytest
 from kvnode import errors
 from kvnode.raft.types import Index
 from kvnode.replica.facade import PodStatus
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from tests.conformance.conftest import TTL_MIN_MS
 from tests.conformance.wire import Kv, Wire
 from tests.http.fake_replica import ME, OTHER, FakeReplica

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.http.completion import wait_for
-from kvnode.levels import LEVEL
-from kvnode.store.control import RaiseLevel
+from kvnode.feature_levels import LEVEL
+from kvnode.replica.futures import wait_for
+from kvnode.store.commands.cluster import RaiseLevel
 from tests.clients.programs import find_consul
 from tests.conformance.wire import Wire
 

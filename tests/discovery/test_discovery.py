@@ -3,11 +3,11 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.addresses import Address
 from kvnode.discovery import discovery as module
 from kvnode.discovery.discovery import Discovery
 from kvnode.discovery.dns import Answer, DiscoverySettings
 from kvnode.errors import BadRequest, PeerUnreachable
+from kvnode.net.addresses import Address
 
 DNS = DiscoverySettings(join_srv="kvnode")
 

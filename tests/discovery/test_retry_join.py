@@ -5,10 +5,10 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from kvnode.addresses import Address
 from kvnode.discovery import Discovery, DiscoverySettings
 from kvnode.discovery.retry_join import parse_retry_join, peers_beside
 from kvnode.errors import BadRequest, PeerUnreachable
+from kvnode.net.addresses import Address
 
 IPS = {"all": ["10.0.0.1", "10.0.0.2", "fd00::3"], "one": ["10.0.0.1"]}
 
@@ -34,7 +34,7 @@ async def test_every_address_of_a_name_is_asked():
 
 
 async def test_silence_is_told_by_the_name_that_was_written(monkeypatch):
-    monkeypatch.setattr("kvnode.discovery.silence.PATIENCE_S", 0.0)
+    monkeypatch.setattr("kvnode.discovery.unreachable.PATIENCE_S", 0.0)
     discovery, _ = await places("all:8301")
     with capture_logs() as logs:
         discovery.tried("10.0.0.2:8300", "refused")

@@ -1,8 +1,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.addresses import Address
 from kvnode.discovery.seeds import SEEDS_MAX, in_order, natural_key
+from kvnode.net.addresses import Address
 
 
 def test_ordinals_sort_as_numbers():

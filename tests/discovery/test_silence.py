@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.discovery import Discovery, DiscoverySettings
-from kvnode.discovery.silence import EVERY_S, PATIENCE_S, SilentAddresses
+from kvnode.discovery.unreachable import EVERY_S, PATIENCE_S, SilentAddresses
 
 REFUSED = "h:8300: connection refused"
 
@@ -41,7 +41,7 @@ async def dialled(discovery):
 
 
 async def test_consuls_port_is_tried_and_its_silence_is_no_news(monkeypatch):
-    monkeypatch.setattr("kvnode.discovery.silence.PATIENCE_S", 0.0)
+    monkeypatch.setattr("kvnode.discovery.unreachable.PATIENCE_S", 0.0)
     discovery = Discovery(DiscoverySettings(retry_join=("h:8301",)))
     assert await dialled(discovery) == ["h:8300", "h:8301"]
     assert await discovery.lookup() == ["h:8300"]
@@ -55,7 +55,7 @@ async def test_consuls_port_is_tried_and_its_silence_is_no_news(monkeypatch):
 
 @pytest.mark.parametrize("address", ["h:8300", "other:1"])
 async def test_any_other_address_is_told_as_it_is(address, monkeypatch):
-    monkeypatch.setattr("kvnode.discovery.silence.PATIENCE_S", 0.0)
+    monkeypatch.setattr("kvnode.discovery.unreachable.PATIENCE_S", 0.0)
     with capture_logs() as logs:
         Discovery(DiscoverySettings(retry_join=("h",))).tried(address, REFUSED)
     assert logs[0]["address"] == address

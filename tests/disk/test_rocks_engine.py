@@ -30,11 +30,11 @@ from kvnode.errors import (
     InvariantBroken,
     MustStop,
 )
-from kvnode.store.kv import KvDeleteTree, KvSet
+from kvnode.scheduling.steps import finish
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.snapshot import load
-from kvnode.store.steps import finish
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import patches_classes
 from tests.store.checks import check
 from tests.store.reads import list_pairs, prefix_index
@@ -369,7 +369,7 @@ WRITER = """
 import pathlib, sys
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngineFactory
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.reads import list_pairs
 config = Config(write_buffer_bytes=65536, block_cache_bytes=262144)

@@ -10,14 +10,14 @@ from random import Random
 import pytest
 
 from kvnode.config import Config
-from kvnode.disk.rocks import RocksEngine, gaps
-from kvnode.disk.rocks.gaps import GAPS_MAX, Gaps
-from kvnode.store.steps import finish
+from kvnode.disk.rocks import RocksEngine, deleted_ranges
+from kvnode.disk.rocks.deleted_ranges import GAPS_MAX, Gaps
+from kvnode.scheduling.steps import finish
 
 
 @pytest.fixture(autouse=True)
 def every_scan_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gaps, "SLOW_S", 0.0)
+    monkeypatch.setattr(deleted_ranges, "SLOW_S", 0.0)
 
 
 @pytest.fixture

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from kvnode.config import Config
-from kvnode.disk.rocks import RocksEngine, memory, recent
+from kvnode.disk.rocks import RocksEngine, memory, row_cache
 from kvnode.disk.rocks import engine as rocks_engine
-from kvnode.disk.rocks.recent import PARTS, ROW_OVERHEAD, VALUE_BYTES_MAX, RecentRows
+from kvnode.disk.rocks.row_cache import PARTS, ROW_OVERHEAD, VALUE_BYTES_MAX, RecentRows
 from kvnode.errors import DiskFailed
-from kvnode.store.steps import finish
+from kvnode.scheduling.steps import finish
 
 MIB = 1024 * 1024
 ROW = 6 + 10 + ROW_OVERHEAD
@@ -126,17 +126,17 @@ def test_what_is_forgotten_is_freed_little_by_little() -> None:
     kept.update(rows(100))
     kept.forget()
     assert (kept.get(b"k00001"), kept.size) == (None, 0)
-    assert len(kept._former) == recent.PARTS
-    kept.update(rows(recent.PARTS))
+    assert len(kept._former) == row_cache.PARTS
+    kept.update(rows(row_cache.PARTS))
     assert kept._former == []
 
 
 def test_a_very_large_batch_is_not_followed_but_forgets_what_it_may_have_changed() -> None:
     kept = read_rows(16 * MIB)
     kept.update(rows(3))
-    kept.update([(key, None) for key, _ in rows(recent.FOLLOWED_MAX + 1)])
+    kept.update([(key, None) for key, _ in rows(row_cache.FOLLOWED_MAX + 1)])
     assert (kept.get(b"k00001"), kept.size) == (None, 0)
-    kept.update(rows(recent.FOLLOWED_MAX + 1))
+    kept.update(rows(row_cache.FOLLOWED_MAX + 1))
     assert kept.size == 0
 
 
@@ -185,6 +185,6 @@ def test_others_get_the_interpreter_while_everything_is_freed(
 ) -> None:
     """That is done in a thread, but compiled code does not let go by itself."""
     pauses: list[None] = []
-    monkeypatch.setattr(recent, "give_way", lambda: pauses.append(None))
+    monkeypatch.setattr(row_cache, "give_way", lambda: pauses.append(None))
     RecentRows(MIB).close()
     assert len(pauses) == PARTS

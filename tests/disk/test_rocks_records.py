@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from kvnode.config import Config
-from kvnode.disk.rocks import RocksEngineFactory, records
-from kvnode.disk.rocks.records import check_records
+from kvnode.disk.rocks import RocksEngineFactory, file_check
+from kvnode.disk.rocks.file_check import check_records
 from kvnode.errors import CorruptLog
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.disk.test_rocks_engine import copy_open
 
@@ -24,7 +24,7 @@ STRANGE = (5, 6, 7, 8, 9, 10, 11, 0x81)
 
 def record(content: bytes, kind: int = 1, checksum: int | None = None) -> bytes:
     if checksum is None:
-        checksum = records._masked(records._crc32c(bytes([kind]) + content))
+        checksum = file_check._masked(file_check._crc32c(bytes([kind]) + content))
     return struct.pack("<IHB", checksum, len(content), kind) + content
 
 
@@ -38,7 +38,7 @@ def verdict(directory: Path, *records: bytes) -> str:
 
 
 def test_the_checksum_is_the_one_of_the_standard() -> None:
-    assert records._crc32c(b"123456789") == 0xE3069283
+    assert file_check._crc32c(b"123456789") == 0xE3069283
 
 
 @pytest.mark.parametrize("kind", STRANGE)

@@ -13,8 +13,8 @@ import pytest
 
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.rocks.sorting import RUN_BYTES, in_order
-from kvnode.store.kv import KvDeleteTree, KvSet
-from kvnode.store.steps import finish
+from kvnode.scheduling.steps import finish
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.store import Store
 
 

@@ -10,8 +10,8 @@ import pytest
 from dnslib import DNSRecord
 
 from kvnode.dns import DnsSettings, wire
-from kvnode.dns.fitting import Item, Limits, choose
-from kvnode.store.registry_records import Service
+from kvnode.dns.truncation import Item, Limits, choose
+from kvnode.store.encoding.catalog import Service
 from tests.dns.test_server import register, running
 from tests.http.fake_replica import FakeReplica
 from tests.http.test_turn_work import Counted, measure

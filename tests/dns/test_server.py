@@ -16,16 +16,16 @@ from typing import Any
 import pytest
 from dnslib import RCODE, A, DNSRecord
 
+from kvnode.catalog.prepared_queries import rows_with
+from kvnode.catalog.query_definitions import read_query
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.dns.catalog import Catalog, Healthy, Steps, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.http.registry.query_bodies import read_query
-from kvnode.prepared_queries import rows_with
 from kvnode.replica.facade import Consistency
-from kvnode.store.acl import AclWrite
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Check, Node, Service
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.store import Store
 from tests.dns_server import DnsServer as OtherServer
 from tests.http.fake_replica import FakeReplica

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.dns import DnsServer, DnsSettings
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Node, Service
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import Node, Service
 from tests.http.fake_replica import FakeReplica
 
 NAME = "web.service.consul"

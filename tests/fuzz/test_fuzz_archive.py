@@ -14,11 +14,11 @@ from functools import cache
 
 import pytest
 
-from kvnode.archive import load, open_container
+from kvnode.backup.archive import load, open_container
 from kvnode.errors import BadArchive
-from kvnode.store.commands import Command
-from kvnode.store.fields import INT64_MAX
-from kvnode.store.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.store import Store
 from tests.archive.archives import CONSUL, SESSION, archive, key, meta, state, sums, tar
 from tests.fuzz.machinery import CASES, QUICK_CASES, fuzz, mutate, seeds

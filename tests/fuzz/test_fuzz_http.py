@@ -17,18 +17,18 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kvnode.go_text import parse_duration_ns, parse_uint, quote
+from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.http.connections.heads import read_block
-from kvnode.http.golang import encode_query, parse_query
 from kvnode.http.messages import Response, header_pairs
 from kvnode.http.operations import Read, Write
 from kvnode.http.paths import resolve
-from kvnode.http.query import parse_options
+from kvnode.http.query_options import parse_options
+from kvnode.http.query_string import encode_query, parse_query
 from kvnode.http.routes import kv
-from kvnode.store.commands import Command, check_command
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.locks import SessionCreate
+from kvnode.http.server.headers import read_block
+from kvnode.store.commands.base import Command, check_command
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.sessions import SessionCreate
 from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, text, value
 from tests.http.fake_replica import FakeReplica
 

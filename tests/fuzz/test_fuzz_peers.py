@@ -30,9 +30,9 @@ from kvnode.raft.types import (
     Term,
 )
 from kvnode.replica.codec import decode_foreign, decode_result, encode
-from kvnode.replica.membership.founding import Pledge
-from kvnode.store.commands import check_command
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.replica.membership.bootstrap import Pledge
+from kvnode.store.commands.base import check_command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.transport import framing
 from kvnode.transport.codec import decode_error, decode_message, encode_error, encode_message
 from kvnode.transport.framing import FrameDecoder, check_plain, pack_frame, unpack_frame

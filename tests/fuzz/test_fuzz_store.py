@@ -18,9 +18,9 @@ from zlib import crc32
 import pytest
 
 from kvnode.errors import CorruptLog
-from kvnode.store import change_records, records
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.encoding import history, records
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds
@@ -28,7 +28,7 @@ from tests.store.memory import MemoryEngine
 
 DECODERS: list[Callable[..., Any]] = [
     function
-    for module in (records, change_records)
+    for module in (records, history)
     for name, function in inspect.getmembers(module, inspect.isfunction)
     if name.startswith("decode_")
 ]

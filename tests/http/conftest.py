@@ -34,15 +34,15 @@ Start = Callable[..., Awaitable[Node]]
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who closed its side is given up after a moment: for tests that wait until it is forgotten."""
-    for shell in ("fast", "app"):
-        monkeypatch.setattr(f"kvnode.http.connections.{shell}.LINGER_S", 0.1)
+    for shell in ("fast_path", "aiohttp_server"):
+        monkeypatch.setattr(f"kvnode.http.server.{shell}.LINGER_S", 0.1)
 
 
 @pytest.fixture(params=["alone", "in-batches"])
 def company(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Once as with one client, and once as with many, whose requests and answers wait for each other."""
     if request.param == "in-batches":
-        monkeypatch.setattr("kvnode.http.connections.batches._FEW", -1)
+        monkeypatch.setattr("kvnode.http.server.io_batching._FEW", -1)
 
 
 @pytest.fixture

@@ -27,17 +27,17 @@ from kvnode.replica.facade import (
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.watches import Watches
 from kvnode.store.changes import EventFired, KeyChange, RegistryChange, SessionChange, TtlChange
-from kvnode.store.commands import Command
-from kvnode.store.control import AutopilotConfiguration
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.locks import KvLock, KvPut, SessionDestroy
-from kvnode.store.records import Session
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Check, Node, Service
-from kvnode.store.restore import Rebuild, RestoreFinish
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.cluster import AutopilotConfiguration
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.restore import Rebuild, RestoreFinish
+from kvnode.store.commands.sessions import KvLock, KvPut, SessionDestroy
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.records import Session
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn
 from tests.replica.leading import LeadingClock
 from tests.store.memory import MemoryEngine
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, LevelTooLow
-from kvnode.store.control import RecordBackup, read_backup_time
+from kvnode.store.commands.cluster import RecordBackup, read_backup_time
 from tests.archive.archives import archive
 from tests.http.conftest import Node
 

@@ -11,10 +11,10 @@ from itertools import pairwise
 
 import pytest
 
-from kvnode.http.connections.app import ENDINGS_MAX
-from kvnode.http.connections.batches import SMALL_BYTES, STEPS_MAX, Batches
-from kvnode.http.connections.fast import Connection
 from kvnode.http.messages import Response
+from kvnode.http.server.aiohttp_server import ENDINGS_MAX
+from kvnode.http.server.fast_path import Connection
+from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, Batches
 from tests.conformance.wire import Wire, read_answer
 from tests.http.conftest import Node, Start
 from tests.loops import Loop
@@ -224,7 +224,7 @@ async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: st
 async def test_so_are_those_of_the_full_shell(
     node: Node, monkeypatch: pytest.MonkeyPatch, waits: bool, resets: bool
 ) -> None:
-    monkeypatch.setattr("kvnode.http.connections.app.LINGER_S", 0.0)
+    monkeypatch.setattr("kvnode.http.server.aiohttp_server.LINGER_S", 0.0)
     count, gate = 2 * ENDINGS_MAX + 10, node.server.gate
     clients = [await node.connect() for _ in range(count)]
     for reader, writer in clients:

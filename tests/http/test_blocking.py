@@ -9,17 +9,17 @@ import pytest
 
 from kvnode.errors import NoLeader
 from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.http.admission import Gate
 from kvnode.http.blocking import Blocking
-from kvnode.http.gate import Gate
-from kvnode.http.lists import Lists
+from kvnode.http.listing.list_builder import Lists
 from kvnode.http.operations import KEYS, Watch
-from kvnode.http.query import NO_OPTIONS
+from kvnode.http.query_options import NO_OPTIONS
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.watches import Watches
 from kvnode.store.changes import KeyChange
-from kvnode.store.kv import KvSet
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Node, Service
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.store import Store
 from tests.conformance.wire import Wire, read_answer
 from tests.http.fake_replica import FakeReplica

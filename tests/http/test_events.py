@@ -12,9 +12,9 @@ import pytest
 
 from kvnode.errors import NoLeader
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Node as RegisteredNode
-from kvnode.store.registry_records import Service
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import Node as RegisteredNode
+from kvnode.store.encoding.catalog import Service
 from tests.conformance.wire import Answer, Wire
 from tests.http.conftest import Node, Start
 from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure

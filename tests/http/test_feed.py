@@ -11,21 +11,21 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.filtered_store import SeenStore
 from kvnode.acl.rules import Access, Rule
-from kvnode.acl.seen import SeenStore
 from kvnode.errors import NoLeader
 from kvnode.http import HttpSettings
-from kvnode.http.query import parse_options
+from kvnode.http.query_options import parse_options
 from kvnode.http.routes import feed as feed_module
 from kvnode.http.routes.feed import Point, parse_event_id
-from kvnode.store.commands import Command
-from kvnode.store.history import Change, TrimHistory
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.records import RELEASE
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.history import Change, TrimHistory
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import RELEASE
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.conformance.wire import read_answer
 from tests.http.conftest import Node, Start
 from tests.http.test_turn_work import Counted, measure

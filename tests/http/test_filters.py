@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvnode.catalog.filter_fields import CHECK, HEALTH, TEXT, TEXTS, TRUTH, an_object, map_of
+from kvnode.catalog.filters import parse_filter
 from kvnode.errors import BadRequest
-from kvnode.http.registry.filter_fields import CHECK, HEALTH, TEXT, TEXTS, TRUTH, an_object, map_of
-from kvnode.http.registry.filters import parse_filter
 
 ITEM: dict[str, Any] = {
     "Node": "n1",

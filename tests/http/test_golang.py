@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.go_json import UINT64_MAX
-from kvnode.go_text import parse_duration_ns, parse_uint, quote
-from kvnode.http.golang import encode_query, parse_query
+from kvnode.gocompat.go_json import UINT64_MAX
+from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
+from kvnode.http.query_string import encode_query, parse_query
 
 S = 10**9
 

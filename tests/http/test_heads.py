@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.http.connections.heads import Facts, read_block
+from kvnode.http.server.headers import Facts, read_block
 
 
 @pytest.mark.parametrize(

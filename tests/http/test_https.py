@@ -13,7 +13,8 @@ import pytest
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.http.connections import app, fast
+from kvnode.http.server import aiohttp_server
+from kvnode.http.server import fast_path as fast
 from kvnode.tls.contexts import TlsFiles, build
 from tests.http.fake_replica import FakeReplica
 from tests.tls.conftest import Files
@@ -288,7 +289,7 @@ def test_a_client_that_closed_its_side_is_answered(
     files, alice, fast_path, loop, closing, monkeypatch
 ):
     """As without TLS; and nothing is kept for one that is gone."""
-    monkeypatch.setattr(app, "LINGER_S", 0.1)
+    monkeypatch.setattr(aiohttp_server, "LINGER_S", 0.1)
     monkeypatch.setattr(fast, "LINGER_S", 0.1)
 
     async def send(secure, text):

@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 
 from kvnode import limits
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Service
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import Service
 from tests.conformance.wire import Answer
 from tests.http.conftest import Node
 

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.http import HttpSettings
-from kvnode.http.entries import entry_json
+from kvnode.http.kv_serializers import entry_json
 from kvnode.http.messages import Response, json_string, prettify
 from kvnode.http.operations import Operation, Read, Write
-from kvnode.http.query import NO_OPTIONS, parse_options
+from kvnode.http.query_options import NO_OPTIONS, parse_options
 from kvnode.http.routes import kv
 from kvnode.http.runner import Runner
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.records import KVPair
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.encoding.records import KVPair
 from tests.http.fake_replica import FakeReplica
 
 SETTINGS = HttpSettings(node_name="kvnode-0")

@@ -12,10 +12,10 @@ import pytest
 
 from kvnode.errors import InvariantBroken, PermissionDenied
 from kvnode.http import HttpSettings
-from kvnode.http.items import ARRAY, Body
-from kvnode.http.key_lists import Wanted
-from kvnode.http.lists import Listed, Lists
-from kvnode.store.kv import KvDeleteTree, KvSet
+from kvnode.http.listing.json_stream import ARRAY, Body
+from kvnode.http.listing.key_lists import Wanted
+from kvnode.http.listing.list_builder import Listed, Lists
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.store import Moment, Store
 from tests.http.conftest import Start
 from tests.store.memory import MemoryEngine

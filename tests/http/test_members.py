@@ -8,50 +8,50 @@ from typing import Any
 
 import pytest
 
-from kvnode.http.registry import members
-from kvnode.http.registry import registration_bodies as bodies
-from kvnode.http.registry.members import Refusal, Rules, plain
-from kvnode.levels import level_of
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import CheckDefinition
+from kvnode.catalog import definitions as bodies
+from kvnode.catalog import field_rules
+from kvnode.catalog.field_rules import Refusal, Rules, plain
+from kvnode.feature_levels import level_of
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import CheckDefinition
 
 DOCUMENTED: dict[str, tuple[Rules, str]] = {
     "agent/service/register": (
-        members.SERVICE,
+        field_rules.SERVICE,
         "Name ID Tags Address TaggedAddresses Meta Port Ports Kind Proxy Connect Check Checks "
         "EnableTagOverride Weights Token Locality SocketPath",
     ),
     "agent/check/register": (
-        members.CHECK,
+        field_rules.CHECK,
         "Name ID CheckID Interval Notes DeregisterCriticalServiceAfter Args ScriptArgs AliasNode "
         "AliasService DockerContainerID Shell GRPC GRPCUseTLS H2PING H2PingUseTLS HTTP Method Body "
         "DisableRedirects Header Timeout OutputMaxSize TLSServerName TLSSkipVerify TCP TCPUseTLS UDP "
         "OSService TTL ServiceID Status SuccessBeforePassing FailuresBeforeWarning "
         "FailuresBeforeCritical Token",
     ),
-    "agent/check/update": (members.STATUS, "Status Output"),
+    "agent/check/update": (field_rules.STATUS, "Status Output"),
     "catalog/register": (
-        members.CATALOG,
+        field_rules.CATALOG,
         "ID Node Address Datacenter TaggedAddresses NodeMeta Service Check Checks SkipNodeUpdate",
     ),
     "catalog/register Service": (
-        members.CATALOG_SERVICE,
+        field_rules.CATALOG_SERVICE,
         "ID Service Tags Address TaggedAddresses Meta Port Weights EnableTagOverride Proxy Connect "
         "Kind CreateIndex ModifyIndex",
     ),
     "catalog/register Check": (
-        members.CATALOG_CHECK,
+        field_rules.CATALOG_CHECK,
         "Node CheckID Name Notes Status Output ServiceID ServiceName ServiceTags Type Definition "
         "CreateIndex ModifyIndex",
     ),
     "catalog/register Definition": (
-        members.CATALOG_DEFINITION,
+        field_rules.CATALOG_DEFINITION,
         "HTTP Header Method Body TLSServerName TLSSkipVerify TCP UDP Interval Timeout "
         "DeregisterCriticalServiceAfter",
     ),
-    "catalog/deregister": (members.DEREGISTRATION, "Node Datacenter CheckID ServiceID Address"),
-    "txn": (members.TXN, "KV Node Service Check"),
-    "txn KV": (members.TXN_KV, "Verb Key Value Flags Index Session"),
+    "catalog/deregister": (field_rules.DEREGISTRATION, "Node Datacenter CheckID ServiceID Address"),
+    "txn": (field_rules.TXN, "KV Node Service Check"),
+    "txn KV": (field_rules.TXN_KV, "Verb Key Value Flags Index Session"),
 }
 
 
@@ -133,7 +133,7 @@ def test_a_definition_holds_what_says_something() -> None:
     )
     assert definition[10:] == (True, "h", False, 2, 1, 3)
     assert level_of(definition) == 1
-    ones = dict.fromkeys(members.THRESHOLDS, 1)
+    ones = dict.fromkeys(field_rules.THRESHOLDS, 1)
     assert level_of(check(**LOOK, **ones).checks[0].definition) == 0
 
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.store.commands import Command
-from kvnode.store.history import TrimHistory
-from kvnode.store.kv import KvDelete, KvSet
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.kv import KvDelete, KvSet
 from tests.http.conftest import Node, Start
 
 

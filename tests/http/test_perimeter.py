@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.config import Config
-from kvnode.http.perimeter import UI_HEADER, Perimeter
+from kvnode.http.server.perimeter import UI_HEADER, Perimeter
 from tests.http.conftest import Start
 
 pytestmark = pytest.mark.parametrize("fast_path", [True, False])

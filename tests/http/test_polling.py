@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.http.connections.polling import POLL_S, Polling
+from kvnode.http.server.busy_poll import POLL_S, Polling
 
 
 class Loop:

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE
-from kvnode.store.acl import read_acl_rows
+from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE
+from kvnode.store.commands.acl import read_acl_rows
 from tests.http.conftest import Node, Start
 from tests.http.test_turn_work import Counted, measure
 

@@ -10,9 +10,9 @@ from kvnode.http.messages import Response
 from kvnode.http.operations import Write
 from kvnode.http.runner import Runner
 from kvnode.net.api_error import Refusal
-from kvnode.store.kv import KvSet
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps
 from tests.http.fake_replica import FakeReplica
 
 

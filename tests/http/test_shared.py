@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from kvnode.http.items import Document
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvSet
-from kvnode.store.locks import SessionCreate
-from kvnode.store.records import RELEASE
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Node, Service
+from kvnode.http.listing.json_stream import Document
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.catalog import Node, Service
+from kvnode.store.encoding.records import RELEASE
 from tests.conformance.wire import read_answer
 from tests.http import conftest
 from tests.http.conftest import Start

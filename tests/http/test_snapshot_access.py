@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.acl.documents import MANAGEMENT_ID
-from kvnode.archive.state import ACL_AUTH_METHOD, ACL_POLICY, ACL_TOKEN
+from kvnode.acl.models import MANAGEMENT_ID
+from kvnode.backup.archive.state import ACL_AUTH_METHOD, ACL_POLICY, ACL_TOKEN
 from tests.acl.conftest import MANAGEMENT, Ruled
 from tests.archive.archives import archive, state
 from tests.http.conftest import Start

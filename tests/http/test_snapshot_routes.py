@@ -12,16 +12,16 @@ from typing import Any
 
 import pytest
 
-from kvnode.archive import open_container
+from kvnode.backup.archive import open_container
 from kvnode.errors import DiskNearlyFull, LeadershipLost, NoLeader
 from kvnode.http.routes import snapshot
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.store.control import RecordBackup
-from kvnode.store.kv import KvSet
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Service
-from kvnode.store.restore import RestoreDrop, RestoreFinish, RestorePiece
-from kvnode.store.txn import Txn
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.cluster import RecordBackup
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.catalog import Service
 from tests.archive.archives import ID, archive, key, state
 from tests.conformance.wire import Wire
 from tests.http.conftest import Node, Start

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from tests.http.conftest import Node, Start
 
 

@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from kvnode.acl.documents import Grants, Policy, Role, Token, hashed, put, token_rows
-from kvnode.http.items import Body
+from kvnode.acl.models import Grants, Policy, Role, Token, hashed, put, token_rows
+from kvnode.http.listing.json_stream import Body
 from kvnode.http.messages import dump_json, prettify
 from kvnode.replica.watches import Watches
-from kvnode.store.acl import AclWrite
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvSet
-from kvnode.store.locks import KvLock, SessionCreate
-from kvnode.store.records import RELEASE
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Check, Node, Service
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.sessions import KvLock, SessionCreate
+from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.records import RELEASE
 from tests.http.conftest import Start
 from tests.store import memory
 

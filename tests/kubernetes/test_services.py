@@ -13,7 +13,7 @@ from kvnode.agent.background import background
 from kvnode.agent.kubernetes_services import KubernetesServices
 from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
-from kvnode.store.registry import Register
+from kvnode.store.commands.catalog import Register
 from tests.chaos.processes import Node, running
 from tests.http.fake_replica import FakeReplica
 from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure

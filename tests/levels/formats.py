@@ -18,12 +18,12 @@ from typing import Any, cast, get_args, get_type_hints
 
 import kvnode.disk
 import kvnode.store
-from kvnode import levels
+from kvnode import feature_levels
 from kvnode.raft import messages
 from kvnode.raft.types import EntryKind
 from kvnode.replica.requests import service
-from kvnode.store.all_commands import KINDS
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.table import KINDS
 from kvnode.store.results import Refused, Result, TxnOutcome
 from kvnode.transport import codec, framing, handshake
 
@@ -41,9 +41,15 @@ FORMER_NAMES = {
     "Refused.reason": "Refused.why",
     "RefusalReason": "Why",
     "PutMode": "Mode",
-    "store.idempotency": "store.once",
-    "store.idempotency.IDEMPOTENCY_VERSION": "store.once.ONCE_VERSION",
-    "store.records.TOMBSTONE_VERSION": "store.records.GRAVE_VERSION",
+    "store.commands.acl": "store.acl",
+    "store.commands.cluster": "store.control",
+    "store.commands.restore": "store.restore",
+    "store.encoding.records": "store.records",
+    "store.encoding.catalog": "store.registry_records",
+    "store.encoding.history": "store.change_records",
+    "store.commands.idempotency": "store.once",
+    "store.commands.idempotency.IDEMPOTENCY_VERSION": "store.once.ONCE_VERSION",
+    "store.encoding.records.TOMBSTONE_VERSION": "store.records.GRAVE_VERSION",
     "TOMBSTONES": "GRAVES",
     "TOMBSTONE_ORDER": "GRAVE_ORDER",
     "TREE_TOMBSTONES": "TREE_GRAVES",
@@ -55,8 +61,8 @@ FORMER_NAMES = {
 
 
 def modules(package: ModuleType) -> list[ModuleType]:
-    names = [found.name for found in pkgutil.iter_modules(package.__path__)]
-    return [importlib.import_module(f"{package.__name__}.{name}") for name in names]
+    found = pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
+    return [importlib.import_module(each.name) for each in found if ".rocks" not in each.name]
 
 
 def level_in(module: ModuleType, name: str) -> int:
@@ -73,7 +79,7 @@ def values(kind: Any, seen: set[Any]) -> Iterator[tuple[int, str]]:
         yield from values(inside, seen)
     if not (isinstance(kind, type) and hasattr(kind, "_fields")):
         return
-    shape = levels._SHAPES.get(kind)
+    shape = feature_levels._SHAPES.get(kind)
     new = {position: level for position, level, _ in shape.fields} if shape else {}
     level = shape.level if shape else 0
     for position, name in enumerate(kind._fields):
@@ -87,7 +93,7 @@ def enumerated(kind: type[IntEnum]) -> Iterator[tuple[int, str]]:
     """The values of an enumeration, with the lowest level at which a field may have each."""
     new = {
         value: level
-        for shape in levels._SHAPES.values()
+        for shape in feature_levels._SHAPES.values()
         for _, declared in shape.values
         for value, level in declared.items()
         if type(value) is kind
@@ -124,7 +130,7 @@ def found() -> list[str]:
     lines: set[tuple[int, str]] = set()
     seen: set[Any] = set()
     for number, kind in KINDS.items():
-        shape = levels._SHAPES.get(kind)
+        shape = feature_levels._SHAPES.get(kind)
         lines.add((shape.level if shape else 0, f"command {number} {kind.__name__}"))
         lines.update(values(kind, seen))
     for kind in (Result, TxnOutcome, Refused):
@@ -136,7 +142,7 @@ def found() -> list[str]:
             mine = isinstance(value, type) and value.__module__ == module.__name__
             if mine and issubclass(value, IntEnum):
                 lines.update(enumerated(value))
-    records = cast(ModuleType, importlib.import_module("kvnode.store.records"))
+    records = cast(ModuleType, importlib.import_module("kvnode.store.encoding.records"))
     for name, value in vars(records).items():
         if type(value) is bytes and value in records.TABLES:
             lines.add((level_in(records, name), f"table {name} {value.decode()}"))

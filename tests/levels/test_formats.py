@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 import pytest
 
-from kvnode import levels
-from kvnode.levels import LEVEL, RELEASES, as_written, is_touched, level_of, since
+from kvnode import feature_levels
+from kvnode.feature_levels import LEVEL, RELEASES, as_written, is_touched, level_of, since
 from tests.levels.formats import FILE, found
 
 RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a"}
@@ -17,7 +17,7 @@ RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a"}
 
 
 def test_everything_new_has_a_level() -> None:
-    """Here because of something new? ``kvnode.levels`` says in its first lines how to add it."""
+    """Here because of something new? ``kvnode.feature_levels`` says in its first lines how to add it."""
     known = FILE.read_text().splitlines()
     now = found()
     for level, digest in RELEASED_DIGESTS.items():
@@ -52,7 +52,7 @@ class Holder(NamedTuple):
 
 @pytest.fixture
 def declared(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(levels, "_SHAPES", {})
+    monkeypatch.setattr(feature_levels, "_SHAPES", {})
     since(colour={Colour.BLUE: 1}, weight=1, height=2)(Old)
 
 

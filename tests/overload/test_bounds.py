@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvnode.http.gate import REFUSED_MAX, Gate
+from kvnode.http.admission import REFUSED_MAX, Gate
 from tests.http.conftest import Node, Start, start
 
 __all__ = ["start"]  # the fixture
@@ -95,7 +95,7 @@ async def test_a_head_that_drips_is_cut_in_the_full_shell_too(
 
     What still drips meanwhile resets nothing, or the client might never see the answer.
     """
-    monkeypatch.setattr("kvnode.http.connections.app.LINGER_S", 60.0 if patient else 0.1)
+    monkeypatch.setattr("kvnode.http.server.aiohttp_server.LINGER_S", 60.0 if patient else 0.1)
     node = await start(receive_timeout_s=0.3)
     reader, writer = await node.connect()
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.agent.file_limit import file_bounds
-from kvnode.http.gate import REFUSED_MAX
+from kvnode.http.admission import REFUSED_MAX
 from tests.chaos.processes import Node, running
 from tests.ports import free_ports
 from tests.tls.conftest import Files

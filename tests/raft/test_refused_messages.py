@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.bounds import APPEND_ENTRIES_MAX
 from kvnode.raft.log import entry_bytes
 from kvnode.raft.messages import AppendEntries, InstallSnapshot
+from kvnode.wire_limits import APPEND_ENTRIES_MAX
 from tests.raft.cluster import Cluster, nid, without_n3
 
 

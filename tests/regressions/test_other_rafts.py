@@ -57,7 +57,7 @@ from kvnode.http.routes import kv
 from kvnode.raft.messages import AppendEntries
 from kvnode.raft.types import HardState, Index, LogId, NodeId, Term
 from kvnode.replica.codec import decode_foreign, encode
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from tests.replica.harness import Answers, Cluster, Machine
 
 ROOT = Path(__file__).parent.parent.parent

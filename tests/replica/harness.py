@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.build import is_compiled
 from kvnode.errors import InvariantBroken, KvnodeError, MustStop
 from kvnode.ports import Done, Hello, IdentityRecord, LogBase, PeerBoot, Recovered, ScaleSource
+from kvnode.process.build_info import is_compiled
 from kvnode.raft.types import (
     ZERO,
     Entry,
@@ -31,8 +31,8 @@ from kvnode.raft.types import (
 from kvnode.replica.facade import Consistency
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvSet
 from kvnode.transport.handshake import PROTOCOL
 from tests.simulation.clock import NodeClock, World
 from tests.store.memory import MemoryEngineFactory

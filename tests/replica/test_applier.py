@@ -9,9 +9,9 @@ from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, SnapshotMeta
 from kvnode.replica.facade import Consistency
 from kvnode.store import store as store_module
-from kvnode.store.extensions import KvCopy
-from kvnode.store.kv import KvDeleteTree
-from kvnode.store.txn import Txn, TxnOp, Verb
+from kvnode.store.commands.kv import KvDeleteTree
+from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Answers, Cluster, Machine
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine

@@ -12,8 +12,8 @@ from kvnode.errors import (
 )
 from kvnode.replica.facade import ClusterHealth, ServerHealth
 from kvnode.replica.membership.autopilot import decode_health, encode_health
-from kvnode.replica.membership.invitations import INVITATIONS_MAX
-from kvnode.store.control import AutopilotSet
+from kvnode.replica.membership.manual_joins import INVITATIONS_MAX
+from kvnode.store.commands.cluster import AutopilotSet
 from tests.replica.harness import Answers, Cluster, Machine
 
 NS = 10**9

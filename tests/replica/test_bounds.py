@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode import bounds
+from kvnode import wire_limits
 from kvnode.config.settings import Config
 from kvnode.disk import log_format, snapshots
 from kvnode.disk.identity import RUNS_KEPT
@@ -25,13 +25,13 @@ from kvnode.replica.clocks import renewals
 from kvnode.replica.codec import encode, encode_result
 from kvnode.replica.requests import forwarding
 from kvnode.replica.requests.pending import WriteRequest
-from kvnode.store.idempotency import FINGERPRINT_BYTES, Idempotent
-from kvnode.store.kv import KvSet
-from kvnode.store.records import KVPair
+from kvnode.store.commands.idempotency import FINGERPRINT_BYTES, Idempotent
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import Result, TxnOutcome
 from kvnode.store.snapshot import Dump
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from kvnode.transport import framing
 from kvnode.transport.codec import decode_message, encode_message
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, pack_messages, unpack_frame
@@ -106,7 +106,7 @@ def test_any_number_of_messages_travels(count: int) -> None:
 
 
 def test_the_largest_entry_fits_whatever_carries_it() -> None:
-    data = bytes(bounds.ENTRY_BYTES_MAX)
+    data = bytes(wire_limits.ENTRY_BYTES_MAX)
     entry = Entry(Index(LARGEST - 1), Term(LARGEST), EntryKind.COMMAND, data)
     old_unpack(pack_frame((framing.RAFT, encode_message(appended((entry,))))))
     old_unpack(pack_frame((framing.REQUEST, LARGEST, "write", [data])))
@@ -117,15 +117,15 @@ def test_a_row_of_the_largest_entry_fits_a_snapshots_chunk() -> None:
     store = Store(MemoryEngine())
     store.apply_batch([(Index(1), KvSet(b"small", bytes(250_000)))])
     command = KvSet(b"k" * 1000, b"")
-    room = bounds.ENTRY_BYTES_MAX - len(encode(command)) - 4
+    room = wire_limits.ENTRY_BYTES_MAX - len(encode(command)) - 4
     command = command._replace(value=bytes(room))
-    assert len(encode(command)) <= bounds.ENTRY_BYTES_MAX
+    assert len(encode(command)) <= wire_limits.ENTRY_BYTES_MAX
     store.apply_batch([(Index(2), command)])
     dump = store.dump()
     assert isinstance(dump, Dump)
     largest = max(map(len, dump))
     dump.close()
-    assert room < largest <= bounds.FRAME_BYTES_MAX - CHUNK_SLACK_BYTES
+    assert room < largest <= wire_limits.FRAME_BYTES_MAX - CHUNK_SLACK_BYTES
     assert largest <= snapshots.CHUNK_BYTES_MAX
 
 
@@ -134,7 +134,7 @@ def test_a_write_larger_than_an_entry_is_refused_at_any_node(number: int) -> Non
     """In the log it would end every leader, one after the other."""
     cluster = Replicas(3).found()
     cluster.led_by(0)
-    answers = cluster.machines[number].write(b"k", bytes(bounds.ENTRY_BYTES_MAX))
+    answers = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX))
     cluster.until(lambda: answers.calls)
     assert isinstance(answers.error, BadRequest)
     assert "an entry of the log at most" in str(answers.error)
@@ -145,7 +145,7 @@ def test_the_largest_write_goes_through_any_node_to_all(number: int) -> None:
     """What a client, or a restore, may store through the leader it may store through a follower."""
     cluster = Replicas(3).found()
     cluster.led_by(0)
-    answers = cluster.machines[number].write(b"k", bytes(bounds.ENTRY_BYTES_MAX - 100))
+    answers = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX - 100))
     cluster.until(lambda: answers.calls)
     assert answers.error is None
     cluster.run(0.5)
@@ -179,7 +179,7 @@ def test_the_answers_to_a_forwarded_batch_fit_one_frame() -> None:
         weight = forwarding._weight(request)
         size = len(msgpack.packb(encode_result(Result(outcome, 1, 1))))
         together = max(1, forwarding_batch() // weight)
-        assert size * together < bounds.FRAME_BYTES_MAX - bounds.ENVELOPE_BYTES
+        assert size * together < wire_limits.FRAME_BYTES_MAX - wire_limits.ENVELOPE_BYTES
 
 
 def forwarding_batch() -> int:
@@ -219,8 +219,8 @@ def test_a_follower_asks_for_no_more_than_may_wait_to_be_sent() -> None:
 def test_the_other_pairs() -> None:
     """Numbers that stand in two places, or in two units."""
     config = RaftConfig(node_id=nid(1))
-    assert config.append_entries_max <= bounds.ARRAY_LEN_MAX
-    assert forwarding.WRITES_PER_REQUEST_MAX <= bounds.ARRAY_LEN_MAX
+    assert config.append_entries_max <= wire_limits.ARRAY_LEN_MAX
+    assert forwarding.WRITES_PER_REQUEST_MAX <= wire_limits.ARRAY_LEN_MAX
     assert RUNS_KEPT <= framing.HELLO_ARRAY_LEN_MAX
     expected = next(f for f in Config.__dataclass_fields__.values() if f.name == "bootstrap_expect")
-    assert expected.metadata["bounds"][1] <= bounds.ADDRESSES_MAX
+    assert expected.metadata["bounds"][1] <= wire_limits.ADDRESSES_MAX

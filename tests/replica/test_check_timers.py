@@ -5,10 +5,10 @@ from __future__ import annotations
 from kvnode.ports import Done
 from kvnode.replica.clocks.check_timers import WALK_AT_ONCE, CheckTimers
 from kvnode.store.changes import CheckChange
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvSet
-from kvnode.store.registry import Register, UpdateCheck
-from kvnode.store.registry_records import Check, CheckDefinition, Node
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Register, UpdateCheck
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
 from kvnode.store.results import Result
 from kvnode.store.store import TOLD, Store
 from tests.replica.leading import LeadingClock

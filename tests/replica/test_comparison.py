@@ -9,7 +9,7 @@ import pytest
 from kvnode.errors import StateDiverged
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
-from kvnode.store.records import DIGEST_MASK
+from kvnode.store.encoding.records import DIGEST_MASK
 from tests.replica.harness import Answers, Cluster, Machine
 
 

@@ -9,8 +9,8 @@ import pytest
 from kvnode.raft.types import EntryKind
 from kvnode.replica.codec import decode
 from kvnode.replica.facade import Consistency
-from kvnode.store.kv import KvSet
-from kvnode.store.txn import Txn, TxnOp, Verb
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Answers, Cluster, Machine
 
 LARGE = bytes(300)

@@ -10,7 +10,7 @@ import pytest
 from kvnode.errors import DiskFailed, KvnodeError, Removed
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.membership.founding import Pledge, by_ordinal
+from kvnode.replica.membership.bootstrap import Pledge, by_ordinal
 from kvnode.transport.handshake import PROTOCOL
 from tests.replica.harness import CLUSTER, Answers, Cluster, Died, Machine
 

@@ -31,9 +31,9 @@ from kvnode.replica.requests.forwarding import (
 )
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.store.extensions import KvAdd
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvAdd
 from kvnode.store.results import Result
 from tests.replica.harness import Answers, Cluster
 

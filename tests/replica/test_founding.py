@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.membership.founding import Answer, Pledge, founders
+from kvnode.replica.membership.bootstrap import Answer, Pledge, founders
 
 OWN = Member(NodeId("id-0"), "kv-0", "kv-0:1")
 

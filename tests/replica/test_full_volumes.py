@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from kvnode.errors import DiskNearlyFull
-from kvnode.replica.membership.handover import ASK_S
-from kvnode.store.kv import KvDelete
-from kvnode.store.registry import Register, UpdateCheck
-from kvnode.store.registry_records import Check, CheckDefinition, Node
+from kvnode.replica.membership.step_down import ASK_S
+from kvnode.store.commands.catalog import Register, UpdateCheck
+from kvnode.store.commands.kv import KvDelete
+from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
 from tests.replica.harness import Cluster, Machine
 
 FULL = "the volume is nearly full"

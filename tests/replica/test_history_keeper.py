@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from kvnode.store.kv import KvDelete
+from kvnode.store.commands.kv import KvDelete
 from tests.replica.harness import Cluster, Machine
 from tests.store.checks import check
 

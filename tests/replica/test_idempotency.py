@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from kvnode.store.extensions import KvAdd
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.locks import KvPut, PutMode, SessionCreate, SessionDestroy
-from kvnode.store.records import RELEASE
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv_extra import KvAdd
+from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
+from kvnode.store.encoding.records import RELEASE
 from tests.replica.harness import Cluster
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.errors import DiskNearlyFull, Overloaded
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from tests.replica.harness import Answers, Cluster
 
 

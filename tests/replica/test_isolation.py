@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.membership.lag import DISK_HUNG_S
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from tests.replica.harness import Answers, Cluster, Machine
 
 

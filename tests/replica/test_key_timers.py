@@ -10,10 +10,10 @@ from kvnode.errors import NoLeader
 from kvnode.ports import Done
 from kvnode.replica.clocks.key_timers import EXPIRE_AT_ONCE, WALK_AT_ONCE, KeyTimers
 from kvnode.store.changes import TtlChange
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvExpire
-from kvnode.store.kv import KvDelete, KvSet
-from kvnode.store.locks import KvPut
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.kv_extra import KvExpire
+from kvnode.store.commands.sessions import KvPut
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.replica.harness import Cluster

@@ -7,15 +7,15 @@ import pytest
 from kvnode.errors import KvnodeError, Timeout
 from kvnode.replica.requests import large_deletions
 from kvnode.store import store as store_module
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvCopy
-from kvnode.store.kv import KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.prepared import PreparedCommand, PreparedTree
-from kvnode.store.records import RELEASE
-from kvnode.store.registry import Deregister, Register
-from kvnode.store.registry_records import Node, Service
-from kvnode.store.txn import Txn, TxnOp, Verb
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import Node, Service
+from kvnode.store.encoding.records import RELEASE
+from kvnode.store.precompute import PreparedCommand, PreparedTree
 from tests.replica.harness import Answers, Cluster, Machine
 from tests.replica.test_applier import alike
 from tests.store.reads import list_keys

@@ -6,12 +6,12 @@ import pytest
 
 from kvnode.replica.clocks.lock_delays import MARKS_MAX, LockDelays
 from kvnode.store.changes import SessionChange
-from kvnode.store.commands import Command
-from kvnode.store.locks import KvLock, ReapLockDelays, SessionCreate, SessionDestroy
-from kvnode.store.records import RELEASE
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.sessions import KvLock, ReapLockDelays, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.memory import MemoryEngine
 
 SECOND = 10**9

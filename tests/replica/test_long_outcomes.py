@@ -10,12 +10,12 @@ import pytest
 
 from kvnode.errors import RemoteProtocolError
 from kvnode.replica import codec
-from kvnode.store.kv import KvSet
-from kvnode.store.records import KVPair
-from kvnode.store.registry_records import AnyRecord, Node
+from kvnode.scheduling.steps import finish
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Node
+from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import Result, TxnOutcome, TxnRecord
-from kvnode.store.steps import finish
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Cluster
 
 SLICE = 10

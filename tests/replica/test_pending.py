@@ -15,8 +15,8 @@ from kvnode.replica.requests.pending import (
     ReadRequest,
     WriteRequest,
 )
-from kvnode.store.acl import RULES_CHANGED
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.acl import RULES_CHANGED
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import RefusalReason, Refused, Result
 from tests.replica.harness import Answers, patches_classes
 

@@ -26,7 +26,7 @@ from kvnode.raft.types import (
 )
 from kvnode.replica.codec import encode
 from kvnode.replica.state.recovery import Recovery, load_snapshot, recover
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.disk.crash_disk import CrashDisk, MachineStopped
 from tests.replica.harness import Cluster, Machine

@@ -9,11 +9,11 @@ import pytest
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.registrar import COMPARED, ROUND_S, SETTLED_S
-from kvnode.store.locks import KvLock, SessionCreate
-from kvnode.store.records import RELEASE
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import Check, CheckDefinition, Node, Service
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.sessions import KvLock, SessionCreate
+from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
+from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Refused
 from tests.replica.harness import Cluster, Machine
 from tests.store.checks import check as audit

@@ -20,7 +20,7 @@ from kvnode.errors import (
 from kvnode.raft.messages import AppendEntriesReply, Heartbeat, InstallSnapshot, Vote, VoteReply
 from kvnode.raft.types import Index, LogId, NodeId, Role, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
-from kvnode.store.kv import KvDelete
+from kvnode.store.commands.kv import KvDelete
 from tests.replica.harness import Answers, Cluster, Machine
 
 

@@ -11,15 +11,16 @@ from hypothesis import strategies as st
 
 from kvnode.errors import BadRequest, RemoteProtocolError, VersionTooOld
 from kvnode.replica.codec import decode, decode_foreign, decode_result, encode, encode_result
-from kvnode.store.acl import AclPut, AclWrite, Permitted
-from kvnode.store.all_commands import KINDS
-from kvnode.store.commands import Command, adds_data, check_command
-from kvnode.store.control import AutopilotSet, EventFire, RaiseLevel, RecordBackup
-from kvnode.store.extensions import KvAdd, KvCopy, KvExpire
-from kvnode.store.history import TrimHistory
-from kvnode.store.idempotency import Idempotent, ReapIdempotencyKeys
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.locks import (
+from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
+from kvnode.store.commands.base import Command, adds_data, check_command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.sessions import (
     KvLock,
     KvPut,
     KvUnlock,
@@ -28,10 +29,10 @@ from kvnode.store.locks import (
     SessionCreate,
     SessionDestroy,
 )
-from kvnode.store.records import KVPair
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import Check, CheckDefinition, Node, Service
-from kvnode.store.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.table import KINDS
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
+from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import (
     RefusalReason,
     Refused,
@@ -40,7 +41,6 @@ from kvnode.store.results import (
     TxnErrorReason,
     TxnOutcome,
 )
-from kvnode.store.txn import Txn, TxnOp, Verb
 
 ID = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 COMMANDS: list[Command] = [

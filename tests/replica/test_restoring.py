@@ -9,10 +9,10 @@ import pytest
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
-from kvnode.store.commands import Command
-from kvnode.store.locks import SessionCreate
-from kvnode.store.records import RELEASE, Session, encode_session
-from kvnode.store.restore import RestoreDrop, RestoreFinish
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
 from tests.replica.harness import Answers, Cluster, Died, Machine
 from tests.store.checks import check

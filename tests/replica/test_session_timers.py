@@ -10,9 +10,9 @@ import pytest
 
 from kvnode.replica.clocks.session_timers import ENDS_AT_ONCE, WALK_AT_ONCE, SessionTimers
 from kvnode.store.changes import SessionChange
-from kvnode.store.commands import Command
-from kvnode.store.locks import SessionCreate, SessionDestroy
-from kvnode.store.records import RELEASE
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
+from kvnode.store.encoding.records import RELEASE
 from kvnode.store.store import Store
 from tests.replica.leading import LeadingClock
 from tests.store.memory import MemoryEngine

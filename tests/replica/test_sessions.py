@@ -12,11 +12,11 @@ import pytest
 from kvnode.errors import BadRequest, DiskNearlyFull, NoLeader, NotLeader, Overloaded, Timeout
 from kvnode.replica.clocks.renewals import AGAIN, RENEWALS_PER_REQUEST_MAX
 from kvnode.replica.codec import decode
-from kvnode.store.kv import KvDelete, KvSet
-from kvnode.store.locks import KvLock, KvUnlock, SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, RELEASE, Session
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Answers, Cluster, Machine
 from tests.store.checks import check
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.replica.membership.handover import COOLDOWN_S
-from kvnode.store.kv import KvSet
+from kvnode.replica.membership.step_down import COOLDOWN_S
+from kvnode.store.commands.kv import KvSet
 from tests.replica.harness import Cluster, Machine
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.replica.contact import LeaderContact
+from kvnode.replica.last_contact import LeaderContact
 from tests.replica.harness import Cluster
 from tests.simulation.clock import NodeClock, World
 

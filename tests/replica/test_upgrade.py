@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from kvnode import levels
+from kvnode import feature_levels
 from kvnode.errors import LevelTooLow
 from kvnode.replica import codec
 from kvnode.replica.requests import dispatcher, forwarding
-from kvnode.store.control import RaiseLevel
-from kvnode.store.kv import KvDelete
-from kvnode.store.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.kv import KvDelete
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.snapshot import encode_rows
 from tests.replica.harness import Answers, Cluster, Machine, patches_classes
 
@@ -200,8 +200,8 @@ def test_a_restore_leaves_the_level_alone() -> None:
 @pytest.fixture
 def deletes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
     """As if ``KvDelete(cas=…)`` had come with level 1."""
-    monkeypatch.setattr(levels, "_SHAPES", {**levels._SHAPES})
-    levels.since(cas=1)(KvDelete)
+    monkeypatch.setattr(feature_levels, "_SHAPES", {**feature_levels._SHAPES})
+    feature_levels.since(cas=1)(KvDelete)
     for module in (codec, dispatcher, forwarding):
         for name in {"_TOUCHED", "MAY_BE_NEW", "_CHECKED"} & set(vars(module)):
             monkeypatch.setattr(module, name, getattr(module, name) | {KvDelete})

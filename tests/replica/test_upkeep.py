@@ -6,7 +6,7 @@ from typing import Any
 
 from kvnode.errors import DiskFailed, Overloaded
 from kvnode.raft.types import Index
-from kvnode.store.kv import KvDelete
+from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
 from tests.replica.harness import Cluster, Machine
 from tests.store.memory import MemoryEngine

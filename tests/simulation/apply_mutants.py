@@ -9,17 +9,17 @@ from unittest import mock
 from kvnode.ports import Done
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.restoring import Rebuilt, Restorer
-from kvnode.store import restore_catalog
+from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.commands import HANDLERS
+from kvnode.store.commands import restore_catalog
+from kvnode.store.commands.base import HANDLERS
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece, stage
+from kvnode.store.commands.restore_catalog import CatalogMerge
+from kvnode.store.encoding.records import ACL
 from kvnode.store.engine import Prepared, Write
-from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree
-from kvnode.store.records import ACL
-from kvnode.store.restore import RestoreFinish, RestorePiece, stage
-from kvnode.store.restore_catalog import CatalogMerge
+from kvnode.store.precompute import PreparedCommand, PreparedEntry, PreparedTree
 from kvnode.store.results import Result
 from kvnode.store.snapshot import read_chunk
-from kvnode.store.steps import Steps
 from tests.simulation.mutant import Mutant, replacing
 from tests.store.memory import MemoryEngine, PreparedRows
 

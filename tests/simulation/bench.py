@@ -23,9 +23,9 @@ from kvnode.raft.types import Entry, EntryKind, Membership
 from kvnode.replica.codec import decode
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.replica import Replica
-from kvnode.store.commands import Command
-from kvnode.store.locks import KvLock
-from kvnode.store.restore import Rebuild, RestoreDrop, RestoreFinish
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.restore import Rebuild, RestoreDrop, RestoreFinish
+from kvnode.store.commands.sessions import KvLock
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.store import Store
 from tests.history.operations import Recorder

@@ -5,14 +5,14 @@ from __future__ import annotations
 from unittest import mock
 
 from kvnode.replica.clocks.key_timers import KeyTimers
-from kvnode.store import extensions
-from kvnode.store.all_commands import HANDLERS
+from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.extensions import KvCopy, KvExpire
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.records import KV, Cause
+from kvnode.store.commands import kv_extra
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv_extra import KvCopy, KvExpire
+from kvnode.store.commands.table import HANDLERS
+from kvnode.store.encoding.records import KV, Cause
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps
 from tests.simulation.mutant import Mutant, replacing
 
 
@@ -47,7 +47,7 @@ def _deletes_whatever(batch: Batch, index: int, command: KvExpire) -> Result:
     for key, _ in command.keys:
         old = batch.get(KV + key)
         if old is not None:
-            extensions.drop_key(batch, index, key, old, Cause.EXPIRE)
+            kv_extra.drop_key(batch, index, key, old, Cause.EXPIRE)
             gone += 1
     return Result(gone, index)
 
@@ -57,7 +57,7 @@ def _does_it_again(batch: Batch, index: int, command: Idempotent) -> Result | St
 
 
 def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
-    return extensions.copy_keys(batch, index, command._replace(move=False))
+    return kv_extra.copy_keys(batch, index, command._replace(move=False))
 
 
 BEYOND_MUTANTS: tuple[Mutant, ...] = (

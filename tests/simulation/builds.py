@@ -25,7 +25,7 @@ from kvnode.replica import codec
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 from tests.simulation.network import over_the_wire
 from tests.upgrades.released import tree

@@ -6,7 +6,7 @@ from typing import Any
 from unittest import mock
 
 from kvnode.http import blocking
-from kvnode.http.shared import Shared
+from kvnode.http.listing.response_cache import Shared
 from kvnode.replica import watches
 from kvnode.replica.clocks import session_timers
 from kvnode.replica.clocks.check_timers import CheckTimers
@@ -15,18 +15,18 @@ from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.session_timers import SessionTimers
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.upgrade import Upgrade
-from kvnode.store import kv, locks, registry, txn_run
-from kvnode.store.acl import Permitted
-from kvnode.store.all_commands import HANDLERS
+from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.batch import Batch
-from kvnode.store.kv import KvDelete
-from kvnode.store.locks import KvLock, KvUnlock
-from kvnode.store.records import KV, decode_key, key_range
-from kvnode.store.registry_records import Check
+from kvnode.store.commands import catalog, kv, sessions, txn_apply
+from kvnode.store.commands.acl import Permitted
+from kvnode.store.commands.kv import KvDelete
+from kvnode.store.commands.sessions import KvLock, KvUnlock
+from kvnode.store.commands.table import HANDLERS
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.catalog import Check
+from kvnode.store.encoding.records import KV, decode_key, key_range
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps, finish
 from kvnode.store.store import Moment
-from kvnode.store.txn import Txn
 from kvnode.store.view import View
 from tests.simulation.mutant import Mutant, replacing
 
@@ -64,7 +64,7 @@ def _forgets_older(delays: LockDelays, key: bytes) -> bool:
     return found is not None and found[0] > delays._indexes[0] and _real_is_running(delays, key)
 
 
-_real_lock_key = locks.lock_key
+_real_lock_key = sessions.lock_key
 
 
 def _ignores_as_of(batch: Any, index: int, command: KvLock) -> Result:
@@ -78,7 +78,7 @@ def _takes_over(batch: Any, index: int, command: KvLock) -> Result:
     record = batch.get(raw)
     pair = None if record is None else decode_key(raw, record)
     if pair is not None and pair.session not in ("", command.session):
-        locks.unlock_key(batch, index, KvUnlock(command.key, pair.value, pair.session))
+        sessions.unlock_key(batch, index, KvUnlock(command.key, pair.value, pair.session))
     return _real_lock_key(batch, index, command)
 
 
@@ -104,7 +104,7 @@ def _outlives(_batch: Any, _index: int, _node: str, _check_id: str) -> Steps[Non
 def _half_applied(batch: Any, index: int, command: Txn) -> Result:
     """What went well before the first failure is kept (RC-66)."""
     part = batch.fork()
-    outcome = finish(txn_run.evaluate(part, index, command))
+    outcome = finish(txn_apply.evaluate(part, index, command))
     batch.merge(part)
     return Result(outcome, index)
 
@@ -180,7 +180,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "sessions",
         "cluster",
         10,
-        replacing(registry, "_end_sessions", _outlives),
+        replacing(catalog, "_end_sessions", _outlives),
         workloads=("registry",),
     ),
     Mutant(
@@ -255,7 +255,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "RC-61",
         "cluster",
         20,
-        replacing(locks, "_let_go", lambda *_: None),
+        replacing(sessions, "_let_go", lambda *_: None),
         workloads=("sessions",),
     ),
     Mutant(

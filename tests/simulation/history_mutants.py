@@ -5,14 +5,14 @@ from __future__ import annotations
 from unittest import mock
 
 from kvnode.replica.watches import Watches
-from kvnode.store import history
-from kvnode.store.all_commands import HANDLERS
+from kvnode.scheduling.steps import finish
 from kvnode.store.batch import Batch
-from kvnode.store.change_records import encode_revision, revision_key
-from kvnode.store.history import TrimHistory
-from kvnode.store.records import Cause
+from kvnode.store.commands import history
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.table import HANDLERS
+from kvnode.store.encoding.history import encode_revision, revision_key
+from kvnode.store.encoding.records import Cause
 from kvnode.store.results import Result
-from kvnode.store.steps import finish
 from tests.simulation.mutant import Mutant, replacing
 
 _real_record = Batch.record

@@ -40,11 +40,11 @@ from kvnode.raft.types import Entry, HardState, Index, LogId, Membership, NodeId
 from kvnode.replica import watches
 from kvnode.replica.requests import pending
 from kvnode.replica.requests.forwarding import Forwarder
-from kvnode.replica.state.upkeep import Upkeep
-from kvnode.store import kv
-from kvnode.store.all_commands import HANDLERS
-from kvnode.store.kv import KvSet
-from kvnode.store.records import META_KEY
+from kvnode.replica.state.housekeeping import Upkeep
+from kvnode.store.commands import kv
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.table import HANDLERS
+from kvnode.store.encoding.records import META_KEY
 from tests.simulation.apply_mutants import APPLY_MUTANTS
 from tests.simulation.beyond_mutants import BEYOND_MUTANTS
 from tests.simulation.bounds_mutants import BOUNDS_MUTANTS

@@ -11,7 +11,7 @@ from kvnode.disk.hard_state import log_end_noted
 from kvnode.disk.log_format import LogEnd, SegmentHeader, scan
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Membership, NodeId
-from kvnode.store.kv import KvDelete
+from kvnode.store.commands.kv import KvDelete
 from tests.simulation.builds import CURRENT, released
 from tests.simulation.clock import derive
 from tests.simulation.network import Weather

@@ -17,7 +17,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kvnode.bounds import FRAME_BYTES_MAX
 from kvnode.errors import (
     KvnodeError,
     LocalProtocolError,
@@ -42,6 +41,7 @@ from kvnode.transport.codec import (
 from kvnode.transport.framing import HEADER_BYTES, RAFT, pack_messages, pack_payload, unpack_frame
 from kvnode.transport.handshake import Greeting, Lane, Refusal
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
+from kvnode.wire_limits import FRAME_BYTES_MAX
 from tests.simulation.checkers import Violation
 from tests.simulation.clock import Event, NodeClock, World
 

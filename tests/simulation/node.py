@@ -24,14 +24,14 @@ from kvnode.errors import (
     MustStop,
     Removed,
 )
-from kvnode.levels import LEVEL
+from kvnode.feature_levels import LEVEL
 from kvnode.ports import Done, Hello, LogBase, Recovered, Scale
 from kvnode.raft.messages import Message
 from kvnode.raft.types import ZERO, HardState, Membership, NodeId, Term
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Prepared, Rows, Write
-from kvnode.store.steps import Steps
 from kvnode.transport.handshake import PROTOCOL
 from tests.simulation.builds import CURRENT, Build
 from tests.simulation.checkers import Invariants, NoInvariants, Violation

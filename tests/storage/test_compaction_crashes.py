@@ -18,7 +18,7 @@ from kvnode.ports import LogBase
 from kvnode.raft.types import Entry, EntryKind, HardState, Index, Membership, NodeId, Term
 from kvnode.replica.codec import decode, encode
 from kvnode.replica.state.recovery import Recovery, recover
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.disk.crash_disk import CrashDisk, MachineStopped
 from tests.store.memory import MemoryEngine, MemoryEngineFactory

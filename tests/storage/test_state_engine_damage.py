@@ -21,7 +21,7 @@ from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine, RocksEngineFactory, milestones
 from kvnode.disk.rocks import engine as rocks_engine
 from kvnode.errors import CorruptLog, InvariantBroken
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.reads import list_pairs

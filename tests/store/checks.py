@@ -5,14 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 from kvnode.errors import CorruptLog
-from kvnode.store.change_records import (
-    change_bytes,
-    decode_change,
-    decode_change_key,
-    decode_revision,
-    decode_revision_key,
-)
-from kvnode.store.control import (
+from kvnode.store.commands.cluster import (
     BACKUP_KEY,
     EVENTS_KEPT,
     LEVEL_KEY,
@@ -22,8 +15,16 @@ from kvnode.store.control import (
     read_backup_time,
     read_level,
 )
-from kvnode.store.idempotency import decode_count, decode_kept
-from kvnode.store.records import (
+from kvnode.store.commands.idempotency import decode_count, decode_kept
+from kvnode.store.commands.restore import DONE_KEY, HEAD_KEY, PIECES, read_note
+from kvnode.store.encoding.history import (
+    change_bytes,
+    decode_change,
+    decode_change_key,
+    decode_revision,
+    decode_revision_key,
+)
+from kvnode.store.encoding.records import (
     ACL,
     BOUND,
     BY_NAME,
@@ -65,7 +66,6 @@ from kvnode.store.records import (
     mark_of,
     ttl_of,
 )
-from kvnode.store.restore import DONE_KEY, HEAD_KEY, PIECES, read_note
 from kvnode.store.store import Store, read_meta
 from tests.store.registry_checks import RegistryAudit
 

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import random
 
-from kvnode.store.commands import Command
-from kvnode.store.control import RaiseLevel
-from kvnode.store.extensions import KvCopy, KvExpire
-from kvnode.store.history import TrimHistory
-from kvnode.store.idempotency import Idempotent, ReapIdempotencyKeys
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.locks import KvLock, KvPut, ReapLockDelays, SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, RELEASE
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import CRITICAL, PASSING, Check, Node, Service
-from kvnode.store.txn import Txn, TxnOp, Verb
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.kv_extra import KvCopy, KvExpire
+from kvnode.store.commands.sessions import (
+    KvLock,
+    KvPut,
+    ReapLockDelays,
+    SessionCreate,
+    SessionDestroy,
+)
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check, Node, Service
+from kvnode.store.encoding.records import DELETE, RELEASE
 
 SESSIONS = [f"{number:08d}-0c4d-4a44-8e0e-5d6f3f1f0a77" for number in range(6)]
 PREFIXES = [b"", b"a/", b"a/b/", b"b/", b"c"]

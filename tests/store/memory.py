@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable, Sequence
 from sortedcontainers import SortedDict
 
 from kvnode.errors import InvariantBroken
+from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Prepared, Rows, Write
-from kvnode.store.steps import Steps
 
 
 class MemoryDisk:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import closing
 
-from kvnode.store.paging import Page
-from kvnode.store.records import (
+from kvnode.store.encoding.records import (
     HELD,
     KV,
     TOMBSTONES,
@@ -16,6 +15,7 @@ from kvnode.store.records import (
     decode_tombstone,
     key_range,
 )
+from kvnode.store.paging import Page
 from kvnode.store.store import Store
 
 

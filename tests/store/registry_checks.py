@@ -2,19 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.store.records import (
-    BOUND,
-    BY_NAME,
-    BY_SERVICE,
-    CHECKS,
-    INDEXES,
-    NODES,
-    SERVICES,
-    Meta,
-    Session,
-    decode_tombstone,
-)
-from kvnode.store.registry_records import (
+from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
     CRITICAL,
     NODE_INDEX,
@@ -28,6 +16,18 @@ from kvnode.store.registry_records import (
     fold,
     node_key,
     service_key,
+)
+from kvnode.store.encoding.records import (
+    BOUND,
+    BY_NAME,
+    BY_SERVICE,
+    CHECKS,
+    INDEXES,
+    NODES,
+    SERVICES,
+    Meta,
+    Session,
+    decode_tombstone,
 )
 
 

@@ -5,20 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from kvnode.store.acl import AclPut, encode_acl_row
-from kvnode.store.commands import Command
-from kvnode.store.engine import Engine
-from kvnode.store.records import (
-    DELAYS,
-    KV,
-    RELEASE,
-    SESSIONS,
-    Session,
-    encode_delay,
-    encode_key,
-    encode_session,
-)
-from kvnode.store.registry_records import (
+from kvnode.store.commands.acl import AclPut, encode_acl_row
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.restore import Rebuild, RestoreFinish, RestorePiece
+from kvnode.store.encoding.catalog import (
     Check,
     Node,
     Record,
@@ -28,7 +18,17 @@ from kvnode.store.registry_records import (
     node_key,
     service_key,
 )
-from kvnode.store.restore import Rebuild, RestoreFinish, RestorePiece
+from kvnode.store.encoding.records import (
+    DELAYS,
+    KV,
+    RELEASE,
+    SESSIONS,
+    Session,
+    encode_delay,
+    encode_key,
+    encode_session,
+)
+from kvnode.store.engine import Engine
 from kvnode.store.snapshot import Row, encode_rows
 from kvnode.store.store import Store
 

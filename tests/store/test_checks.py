@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.records import (
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.encoding.records import (
     DELAY_ORDER,
     META_KEY,
     RELEASE,

@@ -9,9 +9,9 @@ from contextlib import closing
 import pytest
 
 from kvnode.errors import CorruptLog, VersionTooOld
-from kvnode.levels import LEVEL
+from kvnode.feature_levels import LEVEL
 from kvnode.store.changes import EventFired
-from kvnode.store.control import (
+from kvnode.store.commands.cluster import (
     AUTOPILOT_KEY,
     EVENTS_KEPT,
     AutopilotConfiguration,
@@ -21,9 +21,9 @@ from kvnode.store.control import (
     decode_autopilot,
     decode_event,
 )
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.encoding.records import EVENTS
 from kvnode.store.engine import Engine
-from kvnode.store.kv import KvSet
-from kvnode.store.records import EVENTS
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.store.checks import check

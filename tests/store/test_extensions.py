@@ -8,17 +8,17 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from kvnode.store.changes import KeyChange, TtlChange
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
+from kvnode.store.commands.sessions import KvLock, KvPut, PutMode, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import RELEASE, KVPair
 from kvnode.store.engine import Engine
-from kvnode.store.extensions import KvAdd, KvCopy, KvExpire
-from kvnode.store.idempotency import Idempotent, ReapIdempotencyKeys
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, KvPut, PutMode, SessionCreate, SessionDestroy
-from kvnode.store.records import RELEASE, KVPair
 from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_held, list_keys, list_pairs, list_tombstones, prefix_index

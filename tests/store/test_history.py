@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import Compacted, CorruptLog
-from kvnode.store import history
-from kvnode.store.change_records import revision_key
-from kvnode.store.commands import Command
-from kvnode.store.control import RaiseLevel
+from kvnode.store.commands import history
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.history import Change, Position, TrimHistory
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.history import revision_key
+from kvnode.store.encoding.records import DELETE, RELEASE, Cause
 from kvnode.store.engine import Engine
-from kvnode.store.history import Change, Position, TrimHistory
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, KvUnlock, SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, RELEASE, Cause
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.reads import prefix_index
 

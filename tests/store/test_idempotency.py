@@ -7,17 +7,23 @@ import random
 import pytest
 
 from kvnode.errors import CorruptLog
-from kvnode.store import idempotency
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvAdd, KvCopy
-from kvnode.store.idempotency import Idempotent, Kept, ReapIdempotencyKeys, decode_kept, encode_kept
-from kvnode.store.kv import KvDelete, KvSet
-from kvnode.store.locks import SessionCreate
-from kvnode.store.packing import pack, unpack
-from kvnode.store.records import RELEASE, KVPair
+from kvnode.store.commands import idempotency
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import (
+    Idempotent,
+    Kept,
+    ReapIdempotencyKeys,
+    decode_kept,
+    encode_kept,
+)
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import RELEASE, KVPair
+from kvnode.store.encoding.results import pack, unpack
 from kvnode.store.results import RefusalReason, Refused, Result, TxnOutcome
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from kvnode.store.changes import KeyChange
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.records import KVPair
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.checks import check

@@ -7,11 +7,17 @@ from collections.abc import Callable
 import pytest
 
 from kvnode.store.changes import KeyChange, SessionChange
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.sessions import (
+    KvLock,
+    KvUnlock,
+    ReapLockDelays,
+    SessionCreate,
+    SessionDestroy,
+)
+from kvnode.store.encoding.records import DELETE, RELEASE, KVPair, Session
 from kvnode.store.engine import Engine
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, KvUnlock, ReapLockDelays, SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, RELEASE, KVPair, Session
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.checks import check

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import InvariantBroken
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngineFactory
 

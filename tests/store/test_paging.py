@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.paging import SKIP_AFTER_ROWS, Page
 from kvnode.store.store import Store
 from tests.store.reads import cut_names, list_keys, read_page

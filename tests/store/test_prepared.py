@@ -9,24 +9,24 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.archive.load import KEY_BYTES_MAX
-from kvnode.store import kv
-from kvnode.store import prepared as prepared_module
+from kvnode.backup.archive.load import KEY_BYTES_MAX
+from kvnode.scheduling.steps import FREED, finish
+from kvnode.store import precompute as prepared_module
 from kvnode.store import store as store_module
-from kvnode.store.commands import Command
+from kvnode.store.commands import kv
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.records import KV, RELEASE
 from kvnode.store.engine import Engine
-from kvnode.store.history import TrimHistory
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, KvPut, SessionCreate, SessionDestroy
-from kvnode.store.prepared import PreparedCommand, PreparedEntry, PreparedTree, parts_of
-from kvnode.store.records import KV, RELEASE
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import Check, Node, Service
+from kvnode.store.precompute import PreparedCommand, PreparedEntry, PreparedTree, parts_of
 from kvnode.store.results import Result
-from kvnode.store.steps import FREED, finish
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.everything import entries
 from tests.store.memory import MemoryEngine

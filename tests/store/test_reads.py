@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.paging import Page, PageWalk
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine

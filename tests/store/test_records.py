@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.errors import CorruptLog
-from kvnode.store.kv import KvDelete, KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.records import (
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.encoding.records import (
     DELETE,
     RELEASE,
     SESSIONS,

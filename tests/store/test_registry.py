@@ -7,10 +7,19 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode.store.changes import CheckChange, RegistryChange
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvSet
-from kvnode.store.locks import KvLock, SessionCreate
-from kvnode.store.records import (
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.sessions import KvLock, SessionCreate
+from kvnode.store.encoding.catalog import (
+    CRITICAL,
+    PASSING,
+    Check,
+    CheckDefinition,
+    Node,
+    Service,
+)
+from kvnode.store.encoding.records import (
     BY_NAME,
     BY_SERVICE,
     CHECKS,
@@ -20,15 +29,6 @@ from kvnode.store.records import (
     SERVICES,
     SESSIONS,
     key_range,
-)
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import (
-    CRITICAL,
-    PASSING,
-    Check,
-    CheckDefinition,
-    Node,
-    Service,
 )
 from kvnode.store.results import RefusalReason, Refused
 from kvnode.store.snapshot import load

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kvnode.store import registry_records
-from kvnode.store.registry_records import Check, DecodedRows, check_key, encode_record
+from kvnode.store.encoding import catalog
+from kvnode.store.encoding.catalog import Check, DecodedRows, check_key, encode_record
 
 RAW = check_key("n1", "c")
 
@@ -35,5 +35,5 @@ def test_what_is_remembered_has_a_bound_in_bytes() -> None:
     for number in range(1200):
         raw = check_key("n1", str(number))
         rows.read(Check, raw, record("x" * 4096, raw))
-        assert rows.bytes <= registry_records.DECODED_BYTES_MAX
+        assert rows.bytes <= catalog.DECODED_BYTES_MAX
     assert rows.bytes > 0

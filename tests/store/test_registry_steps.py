@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from kvnode.store.batch import Batch
-from kvnode.store.commands import HANDLERS, Command
+from kvnode.store.commands.base import HANDLERS, Command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.records import RELEASE
 from kvnode.store.engine import Rows
-from kvnode.store.locks import SessionCreate
-from kvnode.store.records import RELEASE
-from kvnode.store.registry import Deregister, Register
-from kvnode.store.registry_records import Check, Node, Service
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine

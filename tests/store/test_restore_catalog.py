@@ -6,13 +6,13 @@ import random
 
 import pytest
 
-from kvnode.store.records import META_KEY, Meta, encode_meta
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import Check, Node, Service
-from kvnode.store.restore import Rebuild, RestoreFinish, header_row
-from kvnode.store.restore_catalog import AclMode
+from kvnode.scheduling.steps import finish
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.restore import Rebuild, RestoreFinish, header_row
+from kvnode.store.commands.restore_catalog import AclMode
+from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.records import META_KEY, Meta, encode_meta
 from kvnode.store.snapshot import load
-from kvnode.store.steps import finish
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.everything import entries

@@ -10,11 +10,11 @@ from zlib import crc32
 import pytest
 
 from kvnode.errors import CorruptLog, InvariantBroken
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.encoding.records import META_KEY, RELEASE
 from kvnode.store.engine import Engine, Write
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.records import META_KEY, RELEASE
 from kvnode.store.snapshot import CHUNK_BYTES, LOAD_ROWS_MAX, Dump, load, read_chunk
 from kvnode.store.store import Store
 from tests.store.checks import check

@@ -7,16 +7,16 @@ from itertools import islice
 
 import pytest
 
-from kvnode.store import history, kv
+from kvnode.scheduling.steps import FREED, Steps, finish
 from kvnode.store import store as store_module
 from kvnode.store.batch import Batch
 from kvnode.store.changes import CheckChange, KeyChange, RegistryChange, SessionChange, TtlChange
-from kvnode.store.commands import Command
+from kvnode.store.commands import history, kv
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.encoding.records import Meta
 from kvnode.store.engine import Engine
-from kvnode.store.kv import KvDeleteTree, KvSet
-from kvnode.store.records import Meta
 from kvnode.store.results import Result
-from kvnode.store.steps import FREED, Steps, finish
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.everything import entries

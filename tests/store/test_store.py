@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from kvnode.errors import BadRequest, CorruptLog, DiskFailed, InvariantBroken
 from kvnode.store.changes import KeyChange
-from kvnode.store.commands import Command, check_command
+from kvnode.store.commands.base import Command, check_command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.encoding.records import META_KEY
 from kvnode.store.engine import Engine, Write
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.records import META_KEY
 from kvnode.store.results import Result
 from kvnode.store.snapshot import load
 from kvnode.store.store import DIGESTS_KEPT, Store

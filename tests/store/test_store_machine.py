@@ -23,16 +23,22 @@ from hypothesis.stateful import (
 
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngineFactory
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.history import Change, Position, Revisions, TrimHistory
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.sessions import (
+    KvLock,
+    KvUnlock,
+    ReapLockDelays,
+    SessionCreate,
+    SessionDestroy,
+)
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import DELETE, RELEASE, KVPair, Session
 from kvnode.store.engine import Engine, EngineFactory
-from kvnode.store.history import Change, Position, Revisions, TrimHistory
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.locks import KvLock, KvUnlock, ReapLockDelays, SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, RELEASE, KVPair, Session
 from kvnode.store.results import TxnError, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.memory import MemoryEngineFactory
 from tests.store.reads import list_held, list_pairs, list_tombstones, prefix_index

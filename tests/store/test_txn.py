@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from kvnode.store.changes import KeyChange, SessionChange
-from kvnode.store.kv import KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.records import RELEASE, KVPair
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import RELEASE, KVPair
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check
 from tests.store.reads import list_held, list_pairs, list_tombstones
 

@@ -6,16 +6,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.levels import level_of
+from kvnode.feature_levels import level_of
 from kvnode.replica.codec import decode, decode_result, encode, encode_result
-from kvnode.store import registry_operations
-from kvnode.store.commands import check_command
-from kvnode.store.idempotency import IDEMPOTENCY_KEYS, Kept, decode_kept, encode_kept
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import PASSING, AnyRecord, Check, Node, Record, Service
+from kvnode.store.commands import catalog_txn
+from kvnode.store.commands.base import check_command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.idempotency import IDEMPOTENCY_KEYS, Kept, decode_kept, encode_kept
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import PASSING, AnyRecord, Check, Node, Record, Service
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.store.checks import check as audit
 
 NODE = Node("", "n1", "10.0.0.1")
@@ -92,9 +92,9 @@ def test_they_see_each_other_and_keys(filled: Store) -> None:
 
 def test_many_ids_are_looked_up_in_one_go(filled: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each on its own would read all nodes: enough of them would hold up everybody for seconds."""
-    reads = Mock(wraps=registry_operations.key_range)
+    reads = Mock(wraps=catalog_txn.key_range)
     run(filled, op(Verb.SET, OTHER))
-    monkeypatch.setattr(registry_operations, "key_range", reads)
+    monkeypatch.setattr(catalog_txn, "key_range", reads)
     moved = OTHER._replace(address="10.0.0.9")
     asked = [op(Verb.GET, OTHER)] * 5
     found = run(filled, *asked, op(Verb.SET, moved), *asked).records

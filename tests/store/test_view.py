@@ -7,9 +7,9 @@ from collections import deque
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.records import decode_key
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.encoding.records import decode_key
 from kvnode.store.store import Store
 from kvnode.store.view import View
 from tests.store.memory import MemoryEngine

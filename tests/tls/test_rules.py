@@ -18,9 +18,9 @@ from kvnode.client import ClientTls, KvnodeClient
 from kvnode.config import Config
 from kvnode.errors import ApiServerFailed, PeerUnreachable
 from kvnode.kubernetes import ApiServer
-from kvnode.store.registry_records import PASSING, Check, CheckDefinition
+from kvnode.store.encoding.catalog import PASSING, Check, CheckDefinition
 from kvnode.tls.contexts import TlsFiles, build
-from kvnode.tls.rules import trusting_context
+from kvnode.tls.ssl_context import trusting_context
 from tests.k8s.api_server import ApiServer as StandIn
 
 pytestmark = pytest.mark.usefixtures("python_313")
@@ -212,5 +212,5 @@ def test_no_context_is_made_elsewhere() -> None:
         for path in package.rglob("*.py")
         if any(maker in path.read_text() for maker in makers)
     }
-    assert found == {"tls/rules.py"}
+    assert found == {"tls/ssl_context.py"}
     assert not trusting_context().verify_flags & ssl.VERIFY_X509_STRICT

@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from kvnode.errors import SettingError
 from kvnode.tls.contexts import TlsFiles, build
-from kvnode.tls.watched import Watched
+from kvnode.tls.reloader import Watched
 from tests.tls.conftest import Files
 
 

@@ -1,6 +1,6 @@
 """Who may talk to whom."""
 
-from kvnode.cluster_ids import new_successor_id
+from kvnode.net.cluster_ids import new_successor_id
 from kvnode.ports import Hello
 from kvnode.transport.admission import BOOTS_MAX, Boots, judge, misdirected
 from kvnode.transport.handshake import Greeting, Lane, Refusal

@@ -4,8 +4,8 @@ import threading
 
 import pytest
 
-from kvnode.addresses import Address, is_ip
 from kvnode.errors import PeerUnreachable
+from kvnode.net.addresses import Address, is_ip
 from kvnode.transport import resolve as module
 from kvnode.transport.resolve import LOOKUPS_MAX, ThreadResolver, parse_candidates
 

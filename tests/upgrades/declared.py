@@ -71,7 +71,10 @@ def commands() -> Iterator[str]:
     """Words of the command line, their options and arguments."""
     from typer.main import get_command
 
-    from kvnode.cli.commands import app
+    # Before 0.3.0, the application was in the module that is now the package of commands.
+    app = import_module(
+        "kvnode.cli.app" if find_spec("kvnode.cli.app") else "kvnode.cli.commands"
+    ).app
 
     def walk(command: Any, name: str) -> Iterator[str]:
         yield name

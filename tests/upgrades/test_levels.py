@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.levels import LEVEL, RELEASES
+from kvnode.feature_levels import LEVEL, RELEASES
 from tests.chaos.processes import Cluster, Node, cluster
 from tests.upgrades import released
 

@@ -8,13 +8,13 @@ from contextlib import closing
 
 import pytest
 
-from kvnode.archive import state_chunks
-from kvnode.http.registry.query_bodies import read_query
-from kvnode.prepared_queries import rows_with
-from kvnode.store.acl import AclWrite
-from kvnode.store.kv import KvSet
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import MEMBER_CHECK, PASSING, Check, Node, Service
+from kvnode.backup.archive import state_chunks
+from kvnode.catalog.prepared_queries import rows_with
+from kvnode.catalog.query_definitions import read_query
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.encoding.catalog import MEMBER_CHECK, PASSING, Check, Node, Service
 from kvnode.store.store import Store
 from tests.archive.archives import ID
 from tests.store.memory import MemoryEngine

@@ -11,16 +11,16 @@ import msgpack
 import pytest
 
 from kvnode.replica.codec import encode
-from kvnode.store.acl import AclPut, AclWrite, Permitted
-from kvnode.store.commands import Command
-from kvnode.store.control import AutopilotSet, EventFire, RaiseLevel
-from kvnode.store.extensions import KvAdd, KvCopy
-from kvnode.store.history import TrimHistory
-from kvnode.store.kv import KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.registry import Register
-from kvnode.store.registry_records import AnyRecord, Check, CheckDefinition, Node, Service
-from kvnode.store.txn import Txn, TxnOp, Verb
+from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Node, Service
 from tests.store.everything import entries
 from tests.upgrades import released
 

@@ -44,13 +44,13 @@ from rocksdict import (
 
 from kvnode.config import Config
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
-from kvnode.disk.rocks.gaps import Gaps
+from kvnode.disk.rocks.deleted_ranges import Gaps
+from kvnode.disk.rocks.file_check import check_records
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import OWN, Milestones
 from kvnode.disk.rocks.priority import give_way, lower_compaction
-from kvnode.disk.rocks.recent import RecentRows
-from kvnode.disk.rocks.records import check_records
+from kvnode.disk.rocks.row_cache import RecentRows
 from kvnode.disk.rocks.table import Table
 from kvnode.errors import (
     CorruptLog,
@@ -60,8 +60,8 @@ from kvnode.errors import (
     InvariantBroken,
     MustStop,
 )
+from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Prepared, Rows, Write
-from kvnode.store.steps import Steps
 
 _MEMORY: Final = {
     "write_buffers": "rocksdb.size-all-mem-tables",

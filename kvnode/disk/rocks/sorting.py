@@ -15,8 +15,8 @@ from itertools import chain, islice, pairwise, repeat
 from typing import IO, Final
 
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD
+from kvnode.scheduling.steps import STEPS, Steps
 from kvnode.store.engine import Write
-from kvnode.store.steps import STEPS, Steps
 
 RUN_BYTES: Final = 256 * 1024
 """Sorted and put aside in one step: 1 to 2 ms."""

@@ -15,8 +15,8 @@ from rocksdict import SstFileWriter
 
 from kvnode.disk.rocks.batches import PART_ROWS, add_rows
 from kvnode.disk.rocks.sorting import in_order
+from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Write
-from kvnode.store.steps import Steps
 
 IN_MEMORY_BYTES: Final = 2 * 1024 * 1024
 """Rows wait to be sorted in memory up to here, and beyond it in a file without a name."""

@@ -1,7 +1,7 @@
 """``/v1/acl``: tokens, policies and roles, as Consul's clients manage them.
 
 A change is checked against the rows that this node knows once it is up to date, and takes effect only if no
-row has changed since (``kvnode.store.acl``); else it is checked again.
+row has changed since (``kvnode.store.commands.acl``); else it is checked again.
 
 Unlike in Consul a secret is shown once, when it is made: only its hash is kept.
 """
@@ -19,8 +19,8 @@ from typing import Any, Final
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.directory import MANAGEMENT, find, find_all, find_named, find_policy
-from kvnode.acl.documents import (
+from kvnode.acl.lookup import MANAGEMENT, find, find_all, find_named, find_policy
+from kvnode.acl.models import (
     ANONYMOUS_ID,
     BOOTSTRAP,
     HIDDEN,
@@ -35,28 +35,27 @@ from kvnode.acl.documents import (
     hashed,
     token_rows,
 )
+from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import PermissionDenied
-from kvnode.go_json import Members
-from kvnode.go_text import quote
-from kvnode.http.access import AccessControl
-from kvnode.http.acl import bodies
-from kvnode.http.acl.rows import AclRows, Change, at, ended, new_token, replacing, rows_of
-from kvnode.http.acl.shown import expansion_json, policy_json, role_json, token_json
+from kvnode.gocompat.go_json import Members
+from kvnode.gocompat.go_text import quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, json_answer
-from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
 from kvnode.http.openapi import summary_of
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, DC, FLAG, PRETTY, Parameter
+from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, anybody
 from kvnode.http.router import Route
-from kvnode.http.routes import templates
-from kvnode.http.routes.absent import disabled
+from kvnode.http.routes import acl_requests, templated_policies
+from kvnode.http.routes.acl_crud import AclRows, Change, at, ended, new_token, replacing, rows_of
+from kvnode.http.routes.acl_serializers import expansion_json, policy_json, role_json, token_json
 from kvnode.http.routes.login import LoginRoutes
+from kvnode.http.routes.unsupported import disabled
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import AclPut, read_acl_row
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.acl import AclPut, read_acl_row
 from kvnode.store.engine import Engine
-from kvnode.store.steps import Steps
 from kvnode.store.view import View
 
 _NO_POLICY: Final = "Requested policy does not exist: ACL not found"
@@ -130,7 +129,7 @@ class AclRoutes:
             Route("PUT", acl + "role/", self.write_role, _WRITE, needs=ACL_WRITE),
             Route("DELETE", acl + "role/", self.delete_role, _WRITE, needs=ACL_WRITE),
         )
-        declared += (*self._login, *templates.routes())
+        declared += (*self._login, *templated_policies.routes())
         if not self._is_on:
             declared = tuple(
                 [route._replace(handler=disabled, summary=summary_of(route)) for route in declared]
@@ -141,8 +140,8 @@ class AclRoutes:
 
     def bootstrap(self, request: Request) -> Read:
         """Create the first management token. This succeeds only once."""
-        members = bodies.read_members(request.body or b"{}", "Bootstrap")
-        with bodies.decoding("Bootstrap"):
+        members = acl_requests.read_members(request.body or b"{}", "Bootstrap")
+        with acl_requests.decoding("Bootstrap"):
             secret = _chosen_id(members, "BootstrapSecret")
         token = new_token(secret)._replace(
             description="Bootstrap Token (Global Management)", grants=Grants((MANAGEMENT_ID,))
@@ -190,7 +189,7 @@ class AclRoutes:
 
     def tokens(self, request: Request) -> Read:
         """List the tokens that have not expired, without their secrets."""
-        bodies.reject_parameters(request, "authmethod-ns", "authmethod-partition")
+        acl_requests.reject_parameters(request, "authmethod-ns", "authmethod-partition")
         wanted = tuple([(request.options.first(one.name) or "").lower() for one in _TOKEN_FILTERS])
 
         def each(view: View) -> Iterator[Any]:
@@ -205,7 +204,7 @@ class AclRoutes:
 
     def token(self, request: Request) -> Read:
         """Read a token by its accessor; its secret is hidden."""
-        accessor = bodies.wanted_id(request, "token")
+        accessor = acl_requests.wanted_id(request, "token")
 
         def show(engine: Engine, token: Token) -> dict[str, Any]:
             shown = token_json(engine, token)
@@ -223,20 +222,20 @@ class AclRoutes:
 
     def create_token(self, request: Request) -> Read:
         """Create a token. Its secret is in the response, and is never shown again."""
-        members = bodies.read_members(request.body, "Token")
+        members = acl_requests.read_members(request.body, "Token")
         now = datetime.now(UTC)
-        with bodies.decoding("Token"):
+        with acl_requests.decoding("Token"):
             accessor, secret = _chosen_id(members, "AccessorID"), _chosen_id(members, "SecretID")
         made = Token(
             accessor,
             hashed(secret),
-            created=bodies.stamp(now),
-            expires=bodies.read_expiry(members, now),
+            created=acl_requests.stamp(now),
+            expires=acl_requests.read_expiry(members, now),
         )
 
         def plan(engine: Engine) -> Change:
             self._check_unused(engine, accessor, secret)
-            token = bodies.read_token(members, engine, made)
+            token = acl_requests.read_token(members, engine, made)
             return Change(
                 token_rows(token),
                 ended(engine, now, accessor),
@@ -258,12 +257,12 @@ class AclRoutes:
     def update_token(self, request: Request) -> Read:
         """Update a token, or clone it (``…/clone``)."""
         accessor, slash, verb = request.name.partition("/")
-        members = bodies.read_members(request.body or b"{}", "Token")
+        members = acl_requests.read_members(request.body or b"{}", "Token")
         if verb == "clone":
-            return self._clone(accessor, bodies.read_clone_description(members))
+            return self._clone(accessor, acl_requests.read_clone_description(members))
         if slash and verb:
             raise Refusal(400, "Bad request: only /clone may follow the AccessorID in the path")
-        with bodies.decoding("Token"):
+        with acl_requests.decoding("Token"):
             given, secret = members.text("AccessorID"), members.text("SecretID")
         if given and given != accessor:
             raise Refusal(400, "Bad request: Token Accessor ID in URL and payload do not match")
@@ -274,8 +273,8 @@ class AclRoutes:
                 raise Refusal(500, f"Cannot find token {quote(accessor)}")
             if secret and secret != HIDDEN and hashed(secret) != former.secret:
                 raise Refusal(500, "Changing a tokens SecretID is not permitted")
-            bodies.check_expiry_unchanged(members, former)
-            token = bodies.read_token(members, engine, former)
+            acl_requests.check_expiry_unchanged(members, former)
+            token = acl_requests.read_token(members, engine, former)
             if token.local != former.local:
                 raise Refusal(500, f"cannot toggle local mode of {accessor}")
             return Change(token_rows(token), (), lambda index: token_json(engine, at(token, index)))
@@ -305,7 +304,7 @@ class AclRoutes:
 
     def delete_token(self, request: Request) -> Read:
         """Delete a token. It has no rights from that log entry on."""
-        accessor = bodies.wanted_id(request, "token")
+        accessor = acl_requests.wanted_id(request, "token")
         if accessor == ANONYMOUS_ID:
             raise Refusal(500, "Delete operation not permitted on the anonymous token")
 
@@ -338,12 +337,12 @@ class AclRoutes:
 
     def policy(self, request: Request) -> Read:
         """Read a policy by its id."""
-        row_id = bodies.wanted_id(request, "policy")
+        row_id = acl_requests.wanted_id(request, "policy")
         return self._read_policy(request, lambda engine: find_policy(engine, row_id))
 
     def policy_named(self, request: Request) -> Read:
         """Read a policy by its name."""
-        name = bodies.wanted_name(request, "policy Name")
+        name = acl_requests.wanted_name(request, "policy Name")
         return self._read_policy(request, lambda engine: find_named(engine, Policy, name))
 
     def _read_policy(self, request: Request, find_it: Callable[[Engine], Policy | None]) -> Read:
@@ -353,8 +352,8 @@ class AclRoutes:
 
     def write_policy(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Create or update a policy."""
-        members = bodies.read_members(request.body, "Policy")
-        row_id, is_new = bodies.row_id(members, request, "Policy", "policy")
+        members = acl_requests.read_members(request.body, "Policy")
+        row_id, is_new = acl_requests.row_id(members, request, "Policy", "policy")
         if row_id == MANAGEMENT_ID:
             what = "Changing the Rules for the builtin global-management policy"
             raise Refusal(500, f"{what} is not permitted")
@@ -363,14 +362,14 @@ class AclRoutes:
             former = find(engine, Policy, row_id)
             if former is None and not is_new:
                 raise Refusal(500, f"cannot find policy {row_id}")
-            policy = bodies.read_policy(members, engine, row_id)
+            policy = acl_requests.read_policy(members, engine, row_id)
             return _within_limits(engine, former, policy, replacing(former, policy, policy_json))
 
-        return self._rows.change_after(partial(bodies.read_ahead, members), request, plan)
+        return self._rows.change_after(partial(acl_requests.read_ahead, members), request, plan)
 
     def delete_policy(self, request: Request) -> Read:
         """Delete a policy; tokens and roles that have it lose its rules."""
-        row_id = bodies.wanted_id(request, "policy")
+        row_id = acl_requests.wanted_id(request, "policy")
         if row_id == MANAGEMENT_ID:
             what = "Delete operation not permitted on the builtin global-management policy"
             raise Refusal(500, what)
@@ -391,28 +390,28 @@ class AclRoutes:
 
     def role(self, request: Request) -> Read:
         """Read a role by its id."""
-        row_id = bodies.wanted_id(request, "role")
+        row_id = acl_requests.wanted_id(request, "role")
         return self._rows.read(
             request, lambda engine: find(engine, Role, row_id), role_json, Refusal(404, "")
         )
 
     def role_named(self, request: Request) -> Read:
         """Read a role by its name."""
-        name = bodies.wanted_name(request, "role Name")
+        name = acl_requests.wanted_name(request, "role Name")
         return self._rows.read(
             request, lambda engine: find_named(engine, Role, name), role_json, Refusal(404, "")
         )
 
     def write_role(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Create or update a role."""
-        members = bodies.read_members(request.body, "Role")
-        row_id, is_new = bodies.row_id(members, request, "Role", "role")
+        members = acl_requests.read_members(request.body, "Role")
+        row_id, is_new = acl_requests.row_id(members, request, "Role", "role")
 
         def plan(engine: Engine) -> Change | Steps[Change]:
             former = find(engine, Role, row_id)
             if former is None and not is_new:
                 raise Refusal(500, f"cannot find role {row_id}")
-            role = bodies.read_role(members, engine, row_id)
+            role = acl_requests.read_role(members, engine, row_id)
             change = replacing(former, role, partial(role_json, engine))
             return _within_limits(engine, former, role, change)
 
@@ -420,7 +419,7 @@ class AclRoutes:
 
     def delete_role(self, request: Request) -> Read:
         """Delete a role; tokens that have it lose its rules."""
-        row_id = bodies.wanted_id(request, "role")
+        row_id = acl_requests.wanted_id(request, "role")
         return self._rows.change(lambda _: Change((), [(KINDS[Role], row_id)], lambda _: True))
 
 
@@ -432,7 +431,7 @@ def _replication(_request: Request) -> Response:
 def _chosen_id(members: Members, name: str) -> str:
     """Return the UUID that the client chose for a field, or a random one."""
     value = members.text(name) or str(uuid.uuid4())
-    if not bodies.is_id(value):
+    if not acl_requests.is_id(value):
         raise Refusal(500, f"Invalid Token: {name} is not a valid UUID")
     if value.startswith(RESERVED):
         raise Refusal(500, f"Invalid Token: UUIDs with the prefix {quote(RESERVED)} are reserved")

@@ -17,30 +17,30 @@ from typing import Any, Final
 from prometheus_client import CollectorRegistry
 
 from kvnode import __version__
-from kvnode.acl.commands import Need
+from kvnode.acl.filtered_store import may_see, unfiltered_registry
+from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
-from kvnode.acl.seen import may_see, unfiltered_registry
-from kvnode.build import is_compiled
+from kvnode.catalog.filter_fields import MEMBER
+from kvnode.catalog.filters import parse_filter
+from kvnode.catalog.serializers import node_meta
 from kvnode.errors import KvnodeError
-from kvnode.http import metrics, needs
+from kvnode.feature_levels import RELEASES
+from kvnode.http import metrics, route_permissions
 from kvnode.http.bodies import Stream
-from kvnode.http.completion import wait_for
 from kvnode.http.context import CONSUL_VERSION, HttpContext
-from kvnode.http.items import Document, Items
+from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import TEXT_TYPE, VARY, Response, json_answer
 from kvnode.http.operations import Ask, Listing, Read, Request
 from kvnode.http.parameters import DC, FILTER, FLAG, Parameter
-from kvnode.http.query import LOCAL
-from kvnode.http.registry.filter_fields import MEMBER
-from kvnode.http.registry.filters import parse_filter
-from kvnode.http.registry.registry_json import node_meta
+from kvnode.http.query_options import LOCAL
 from kvnode.http.router import Route
 from kvnode.http.routes import host
-from kvnode.levels import RELEASES
 from kvnode.net.api_error import Refusal
+from kvnode.process.build_info import is_compiled
 from kvnode.raft.types import Index
 from kvnode.replica.facade import MemberStatus, Status
-from kvnode.store.registry_records import MEMBER_CHECK, MEMBER_SERVICE
+from kvnode.replica.futures import wait_for
+from kvnode.store.encoding.catalog import MEMBER_CHECK, MEMBER_SERVICE
 from kvnode.store.store import Store
 from kvnode.store.view import View
 
@@ -93,10 +93,13 @@ class AgentRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Declare them. Whatever is asked of an agent itself, it has one datacenter and one state."""
         agent, node = "/v1/agent/", self._settings.node_name
-        reads, writes = needs.agent(Access.READ, node), needs.agent(Access.WRITE, node)
+        reads, writes = (
+            route_permissions.agent(Access.READ, node),
+            route_permissions.agent(Access.WRITE, node),
+        )
         return (
-            Route("GET", "/v1/status/leader", self.leader, (DC,), needs=needs.anybody),
-            Route("GET", "/v1/status/peers", self.peers, (DC,), needs=needs.anybody),
+            Route("GET", "/v1/status/leader", self.leader, (DC,), needs=route_permissions.anybody),
+            Route("GET", "/v1/status/peers", self.peers, (DC,), needs=route_permissions.anybody),
             Route("GET", agent + "self", self.own, needs=reads),
             Route(
                 "GET",
@@ -104,12 +107,18 @@ class AgentRoutes:
                 self.members,
                 _MEMBERS,
                 namespaced=True,
-                needs=needs.by_data,
+                needs=route_permissions.by_data,
             ),
             Route("GET", agent + "metrics", self.metrics, _METRICS, needs=reads),
-            Route("GET", agent + "host", self.host, needs=needs.OPERATOR_READ),
+            Route("GET", agent + "host", self.host, needs=route_permissions.OPERATOR_READ),
             Route("GET", agent + "version", self.version, needs=reads),
-            Route("GET", agent + "monitor", self.monitor, _MONITOR, needs=needs.OPERATOR_READ),
+            Route(
+                "GET",
+                agent + "monitor",
+                self.monitor,
+                _MONITOR,
+                needs=route_permissions.OPERATOR_READ,
+            ),
             Route("PUT", agent + "reload", self.reload, needs=writes),
             Route("PUT", agent + "leave", self.leave, needs=writes),
             Route("PUT", agent + "join/", self.join, _JOIN, namespaced=True, needs=writes),
@@ -119,7 +128,7 @@ class AgentRoutes:
                 self.force_leave,
                 _FORCE,
                 namespaced=True,
-                needs=needs.OPERATOR_WRITE,
+                needs=route_permissions.OPERATOR_WRITE,
             ),
             Route("GET", "/metrics", self.prometheus, needs=reads),
         )

@@ -12,29 +12,29 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from kvnode.go_text import FALSE, TRUE
-from kvnode.http.context import HttpSettings
-from kvnode.http.items import Document, Items
-from kvnode.http.messages import JSON_TYPE, Response, json_answer
-from kvnode.http.needs import anybody, by_data
-from kvnode.http.operations import REGISTRY, Found, Listing, Read, Request, Watch
-from kvnode.http.parameters import BLOCKING, FILTER, FLAG, PRETTY, Parameter
-from kvnode.http.query import Options
-from kvnode.http.registry.filter_fields import CHECK, HEALTH, INSTANCE, NODE, SERVICE, Field
-from kvnode.http.registry.filters import Filter, parse_filter
-from kvnode.http.registry.registry_json import (
+from kvnode.catalog.filter_fields import CHECK, HEALTH, INSTANCE, NODE, SERVICE, Field
+from kvnode.catalog.filters import Filter, parse_filter
+from kvnode.catalog.serializers import (
     check_json,
     health_json,
     instance_json,
     node_json,
     service_json,
 )
+from kvnode.gocompat.go_text import FALSE, TRUE
+from kvnode.http.context import HttpSettings
+from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.listing.response_cache import Shared
+from kvnode.http.messages import JSON_TYPE, Response, json_answer
+from kvnode.http.operations import REGISTRY, Found, Listing, Read, Request, Watch
+from kvnode.http.parameters import BLOCKING, FILTER, FLAG, PRETTY, Parameter
+from kvnode.http.query_options import Options
+from kvnode.http.route_permissions import anybody, by_data
 from kvnode.http.router import Route
-from kvnode.http.shared import Shared
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.store.registry_reads import Instance, Registry
-from kvnode.store.registry_records import (
+from kvnode.store.catalog_reads import Instance, Registry
+from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
     EXTINCTION_INDEX,
     NODE_INDEX,

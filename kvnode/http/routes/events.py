@@ -18,19 +18,19 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvnode.acl.seen import unfiltered_registry
+from kvnode.acl.filtered_store import unfiltered_registry
+from kvnode.gocompat.regexp import PatternBudget, parse_pattern
 from kvnode.http.context import HttpSettings
-from kvnode.http.items import ARRAY, Body
-from kvnode.http.lists import Listed
+from kvnode.http.listing.json_stream import ARRAY, Body
+from kvnode.http.listing.list_builder import Listed
 from kvnode.http.messages import dump_json, json_answer
-from kvnode.http.needs import by_data
 from kvnode.http.operations import EVENTS, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import DC, INTEGER, STALE, WAIT, Parameter
+from kvnode.http.route_permissions import by_data
 from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
-from kvnode.patterns import PatternBudget, parse_pattern
-from kvnode.store.control import Event, EventFire
-from kvnode.store.registry_reads import Registry
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.cluster import Event, EventFire
 from kvnode.store.store import Moment, Store
 from kvnode.store.view import View
 

@@ -2,10 +2,10 @@
 
 How it works
 ------------
-A feed is a position in the store's window of changes (``kvnode.store.history``) and nothing else: what it
-has to tell is read from there when its client has taken what came before. So a slow reader holds no
-queue; it falls back, and when the window has moved on past it, it is told so and cut. Any node holds the
-same window, and a position is an index of the log: a reader may go on anywhere.
+A feed is a position in the store's window of changes (``kvnode.store.commands.history``) and nothing
+else: what it has to tell is read from there when its client has taken what came before. So a slow reader
+holds no queue; it falls back, and when the window has moved on past it, it is told so and cut. Any node
+holds the same window, and a position is an index of the log: a reader may go on anywhere.
 
 A feed that has told everything parks on its prefix like a blocking query (``replica.watches``): changes
 elsewhere do not touch it. Feeds of the same prefix that are woken together share what was read and
@@ -33,27 +33,27 @@ from contextlib import aclosing
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvnode.acl.commands import Need
+from kvnode.acl.filtered_store import judge, reads_any_below, unreadable_prefix
+from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
-from kvnode.acl.seen import judge, reads_any_below, unreadable_prefix
 from kvnode.errors import Compacted, InvariantBroken, NotNow, PermissionDenied
 from kvnode.http import errors
 from kvnode.http.bodies import EVENT_STREAM_HEAD, Stream
-from kvnode.http.completion import wait_for
 from kvnode.http.context import HttpSettings
-from kvnode.http.entries import cause_json, entry_json, pair_json
+from kvnode.http.kv_serializers import cause_json, entry_json, pair_json
 from kvnode.http.messages import dump_json, json_string
-from kvnode.http.needs import by_data
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, FLAG, NUMBER, Parameter
-from kvnode.http.query import Options
+from kvnode.http.query_options import Options
+from kvnode.http.route_permissions import by_data
 from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
-from kvnode.store.history import Change, Position, check_known
-from kvnode.store.records import decode_key
+from kvnode.replica.futures import wait_for
+from kvnode.scheduling.budget import Share
+from kvnode.store.commands.history import Change, Position, check_known
+from kvnode.store.encoding.records import decode_key
 from kvnode.store.store import Store
-from kvnode.turns import Share
 
 _PARAMETERS: Final = (
     Parameter("index", "Go on behind this index; absent: from now on.", NUMBER),

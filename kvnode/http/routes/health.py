@@ -18,14 +18,14 @@ import asyncio
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
-from kvnode.http.completion import catch_up
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response
-from kvnode.http.needs import anybody
 from kvnode.http.operations import Request
+from kvnode.http.route_permissions import anybody
 from kvnode.http.router import Route
 from kvnode.raft.types import Role
 from kvnode.replica.facade import Status
+from kvnode.replica.futures import catch_up
 
 CONFIRM_S = 2.0
 """How long ``leader`` waits for a majority."""

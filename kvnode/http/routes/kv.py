@@ -14,16 +14,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvnode.acl.seen import unreadable_prefix
-from kvnode.go_text import format_duration, quote
-from kvnode.http import errors, session_ids
+from kvnode.acl.filtered_store import unreadable_prefix
+from kvnode.gocompat.go_text import format_duration, quote
+from kvnode.http import errors
 from kvnode.http.context import HttpSettings
-from kvnode.http.entries import entry_json, revisions_json, timed_entry_json
-from kvnode.http.golang import encode_query
-from kvnode.http.key_lists import UNREADABLE, IndexOf, Wanted
-from kvnode.http.lists import Listed
+from kvnode.http.kv_serializers import entry_json, revisions_json, timed_entry_json
+from kvnode.http.listing.key_lists import UNREADABLE, IndexOf, Wanted
+from kvnode.http.listing.list_builder import Listed
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response
-from kvnode.http.needs import by_data
 from kvnode.http.operations import (
     KEYS,
     ChangedSince,
@@ -48,17 +46,19 @@ from kvnode.http.parameters import (
     Parameter,
 )
 from kvnode.http.paths import resolve
-from kvnode.http.query import Options, parse_options, refuse_namespace
+from kvnode.http.query_options import Options, parse_options, refuse_namespace
+from kvnode.http.query_string import encode_query
+from kvnode.http.route_permissions import by_data
 from kvnode.http.router import Route
-from kvnode.http.routes import extensions
+from kvnode.http.routes import kv_extra, session_ids
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReadView
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvCopy
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.locks import KvLock, KvPut, KvUnlock, PutMode
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, PutMode
+from kvnode.store.encoding.records import named
 from kvnode.store.paging import Page
-from kvnode.store.records import named
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 
@@ -89,8 +89,8 @@ _READS: Final = (
     Parameter(
         "separator", "With keys: cut each name after the first separator that follows the prefix."
     ),
-    *extensions.PAST_PARAMETERS,
-    *extensions.PAGE_PARAMETERS,
+    *kv_extra.PAST_PARAMETERS,
+    *kv_extra.PAGE_PARAMETERS,
     Parameter(
         "ttl",
         "Say how long a key lives: TTL and TTLIndex in entries, X-Kvnode-TTL for one key.",
@@ -102,8 +102,8 @@ _WRITES: Final = (
     Parameter("cas", "0: only if the key is missing. N: only if its ModifyIndex is N.", NUMBER),
     Parameter("acquire", "Lock with this session."),
     Parameter("release", "Unlock with this session."),
-    *extensions.WRITE_PARAMETERS,
-    *extensions.COPY_PARAMETERS,
+    *kv_extra.WRITE_PARAMETERS,
+    *kv_extra.COPY_PARAMETERS,
     IDEMPOTENCY_KEY,
 )
 _DELETES: Final = (
@@ -218,11 +218,11 @@ def _parse_get(v1: bool, key: bytes, options: Options) -> Read:
         hint = "" if v1 or past else "; add ?keys to list all keys"
         raise Refusal(400, _MISSING_KEY + hint)
     if "history" in values:
-        return Read(options, partial(_past, key, v1, extensions.parse_limit(options)), v1=v1)
+        return Read(options, partial(_past, key, v1, kv_extra.parse_limit(options)), v1=v1)
     raw = not v1 or "raw" in values
     return Read(
         options,
-        _reader(key, v1, raw, extensions.parse_as_of(options)),
+        _reader(key, v1, raw, kv_extra.parse_as_of(options)),
         _watch(key, options, is_list=False) if v1 and options.index else None,
         v1,
     )
@@ -235,7 +235,7 @@ def _parse_list(v1: bool, key: bytes, options: Options) -> Read:
     if separator is None:
         separator = options.first("seperator") or ""
     cut = separator.encode("utf-8", "surrogateescape") if names else b""
-    page = extensions.parse_page(options)
+    page = kv_extra.parse_page(options)
     return Read(
         options,
         partial(_list, key, v1, cut if names else None, page),
@@ -248,8 +248,8 @@ def _parse_put(
     v1: bool, key: bytes, options: Options, body: bytes, settings: HttpSettings
 ) -> Write | Response:
     values = options.values
-    if not extensions.WRITES.isdisjoint(values):
-        return _write(extensions.parse_put(key, options, body, settings), v1)
+    if not kv_extra.WRITES.isdisjoint(values):
+        return _write(kv_extra.parse_put(key, options, body, settings), v1)
     if not key:
         raise Refusal(400, _MISSING_KEY)
     if not values:
@@ -343,7 +343,7 @@ def _one(
 
 def _past(key: bytes, v1: bool, limit: int, store: Store, _: ReadView, _options: Options) -> Found:
     """Answer with a key's newest revisions; 404: nothing is known of such a key."""
-    revisions = store.history(key, limit=limit, bytes_max=extensions.HISTORY_BYTES_MAX)
+    revisions = store.history(key, limit=limit, bytes_max=kv_extra.HISTORY_BYTES_MAX)
     head = b"X-Kvnode-Oldest-Index: %d\r\n" % store.history_floor()
     if not revisions.complete:
         head += b"X-Kvnode-More: true\r\n"
@@ -377,7 +377,7 @@ def _listed(v1: bool, wanted: Wanted, listed: Listed) -> Found:
         raise unreadable_prefix(wanted.prefix)
     index, body, head = listed.index, listed.body, denied + JSON_TYPE
     if wanted.page is not None:
-        head = extensions.next_after(listed.next_after) + head
+        head = kv_extra.next_after(listed.next_after) + head
         if not v1:
             head += b"X-Kvnode-Index: %d\r\n" % (index or 1)
     elif v1 and not listed.count and (wanted.entries or wanted.prefix):

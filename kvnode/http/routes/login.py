@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.directory import binding_rule_rows, find, find_all
-from kvnode.acl.documents import (
+from kvnode.acl.lookup import binding_rule_rows, find, find_all
+from kvnode.acl.models import (
     BIND_TYPES,
     KINDS,
     TEMPLATED,
@@ -28,14 +28,22 @@ from kvnode.acl.documents import (
 )
 from kvnode.auth import bindings
 from kvnode.auth.authenticator import Authenticator, config_of
+from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.method_config import METHOD_TYPES, validate_config, without_credentials
+from kvnode.auth.selectors import parse_selector
 from kvnode.errors import BadRequest, LevelTooLow, PermissionDenied
-from kvnode.go_json import Members
-from kvnode.go_text import format_duration, quote
-from kvnode.http.access import AccessControl
-from kvnode.http.acl import bodies
-from kvnode.http.acl.rows import (
+from kvnode.feature_levels import release_of
+from kvnode.gocompat.go_json import Members
+from kvnode.gocompat.go_text import format_duration, quote
+from kvnode.http.context import HttpSettings
+from kvnode.http.messages import Response, json_answer
+from kvnode.http.operations import Read, Request
+from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
+from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, anybody
+from kvnode.http.router import Route
+from kvnode.http.routes import acl_requests
+from kvnode.http.routes.acl_crud import (
     AclRows,
     Change,
     new_token,
@@ -43,20 +51,12 @@ from kvnode.http.acl.rows import (
     rows_of,
     without_method,
 )
-from kvnode.http.acl.selectors import parse_selector
-from kvnode.http.acl.shown import binding_rule_json, method_json, token_json
-from kvnode.http.acl.token_writer import TokenWriter
-from kvnode.http.completion import catch_up
-from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Response, json_answer
-from kvnode.http.needs import ACL_READ, ACL_WRITE, anybody
-from kvnode.http.operations import Read, Request
-from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
-from kvnode.http.router import Route
-from kvnode.levels import release_of
+from kvnode.http.routes.acl_serializers import binding_rule_json, method_json, token_json
+from kvnode.http.routes.token_writer import TokenWriter
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import AclRow
+from kvnode.replica.futures import catch_up
+from kvnode.store.commands.acl import AclRow
 from kvnode.store.engine import Engine
 
 _WRITE: Final = (PRETTY, DC)
@@ -111,10 +111,10 @@ class LoginRoutes:
 
     async def login(self, request: Request) -> Response:
         """Exchange a bearer token for an ACL token."""
-        members = bodies.read_members(request.body, "Login")
-        with bodies.decoding("Login"):
-            name = bodies.limited_text(members, "AuthMethod", limits.ACL_NAME)
-            bearer = bodies.limited_text(members, "BearerToken", limits.BEARER_TOKEN)
+        members = acl_requests.read_members(request.body, "Login")
+        with acl_requests.decoding("Login"):
+            name = acl_requests.limited_text(members, "AuthMethod", limits.ACL_NAME)
+            bearer = acl_requests.limited_text(members, "BearerToken", limits.BEARER_TOKEN)
             description = _login_description(members)
         secret = str(uuid.uuid4())
         blank = new_token(secret)._replace(description=description)
@@ -166,7 +166,7 @@ class LoginRoutes:
             roles=roles,
             local=method.locality != "global",
             auth_method=method.row_id,
-            expires=bodies.stamp(datetime.now(UTC) + lifetime) if method.token_ttl_ns else "",
+            expires=acl_requests.stamp(datetime.now(UTC) + lifetime) if method.token_ttl_ns else "",
         )
         sizes.check_token(engine, token)
         return token
@@ -196,7 +196,7 @@ class LoginRoutes:
 
     def method(self, request: Request) -> Read:
         """Read an auth method. Its credentials are shown only to a token that may write ACLs."""
-        name = bodies.wanted_name(request, "auth method name")
+        name = acl_requests.wanted_name(request, "auth method name")
 
         def show(_: Engine, method: AuthMethod) -> dict[str, Any]:
             shown = method_json(method)
@@ -211,7 +211,7 @@ class LoginRoutes:
 
     def write_method(self, request: Request) -> Read:
         """Create or update an auth method."""
-        members = bodies.read_members(request.body, "AuthMethod")
+        members = acl_requests.read_members(request.body, "AuthMethod")
         given, config = _read_method(members, request.name), members.get("Config") or {}
 
         def plan(engine: Engine) -> Change:
@@ -224,7 +224,7 @@ class LoginRoutes:
             try:
                 validate_config(kind, config)
             except limits.LimitError as error:
-                raise bodies.failed("AuthMethod", error) from error
+                raise acl_requests.failed("AuthMethod", error) from error
             except ValueError as error:
                 raise Refusal(500, f"Invalid Auth Method: {error}") from error
             method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
@@ -234,7 +234,7 @@ class LoginRoutes:
 
     def delete_method(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Delete an auth method, its binding rules, and the tokens that it gave."""
-        name = bodies.wanted_name(request, "auth method name")
+        name = acl_requests.wanted_name(request, "auth method name")
         return self._rows.change_in_turns(request, partial(without_method, name))
 
     # -- binding rules --------------------------------------------------------------------------------
@@ -253,7 +253,7 @@ class LoginRoutes:
 
     def rule(self, request: Request) -> Read:
         """Read a binding rule."""
-        row_id = bodies.wanted_id(request, "binding rule")
+        row_id = acl_requests.wanted_id(request, "binding rule")
         return self._rows.read(
             request,
             lambda engine: find(engine, BindingRule, row_id),
@@ -263,17 +263,17 @@ class LoginRoutes:
 
     def write_rule(self, request: Request) -> Read:
         """Create or update a binding rule."""
-        members = bodies.read_members(request.body, "BindingRule")
-        row_id, is_new = bodies.row_id(members, request, "BindingRule", "binding rule")
-        with bodies.decoding("BindingRule"):
+        members = acl_requests.read_members(request.body, "BindingRule")
+        row_id, is_new = acl_requests.row_id(members, request, "BindingRule", "binding rule")
+        with acl_requests.decoding("BindingRule"):
             given = BindingRule(
                 row_id,
-                bodies.limited_text(members, "AuthMethod", limits.ACL_NAME),
-                bodies.limited_text(members, "BindType", limits.ACL_NAME),
-                bodies.limited_text(members, "BindName", limits.BIND_NAME),
-                bodies.limited_text(members, "Selector", limits.SELECTOR),
-                bodies.description_of(members),
-                bodies.variable_of(members, "BindVars"),
+                acl_requests.limited_text(members, "AuthMethod", limits.ACL_NAME),
+                acl_requests.limited_text(members, "BindType", limits.ACL_NAME),
+                acl_requests.limited_text(members, "BindName", limits.BIND_NAME),
+                acl_requests.limited_text(members, "Selector", limits.SELECTOR),
+                acl_requests.description_of(members),
+                acl_requests.variable_of(members, "BindVars"),
             )
 
         def plan(engine: Engine) -> Change:
@@ -283,7 +283,7 @@ class LoginRoutes:
             rule = given._replace(method=given.method or (former.method if former else ""))
             _check_rule(engine, rule, self._replica.store.level())
             if former is None or former.method != rule.method:
-                with bodies.decoding("BindingRule"):
+                with acl_requests.decoding("BindingRule"):
                     limits.BINDING_RULES.check(len(binding_rule_rows(engine, rule.method)) + 1)
             return replacing(former, rule, binding_rule_json)
 
@@ -291,7 +291,7 @@ class LoginRoutes:
 
     def delete_rule(self, request: Request) -> Read:
         """Delete a binding rule; tokens that it gave rights to keep them."""
-        row_id = bodies.wanted_id(request, "binding rule")
+        row_id = acl_requests.wanted_id(request, "binding rule")
         return self._rows.change(
             lambda _: Change((), [(KINDS[BindingRule], row_id)], lambda _: True)
         )
@@ -324,19 +324,19 @@ def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> lis
 
 def _read_method(members: Members, name_in_path: str) -> AuthMethod:
     """Build an auth method from a body, without its configuration."""
-    with bodies.decoding("AuthMethod"):
+    with acl_requests.decoding("AuthMethod"):
         name = members.text("Name") or name_in_path
         method = AuthMethod(
             name,
             members.text("Type"),
-            bodies.description_of(members),
-            bodies.duration_ns(members, "MaxTokenTTL"),
+            acl_requests.description_of(members),
+            acl_requests.duration_ns(members, "MaxTokenTTL"),
             members.text("TokenLocality"),
-            display_name=bodies.limited_text(members, "DisplayName", limits.ACL_DESCRIPTION),
+            display_name=acl_requests.limited_text(members, "DisplayName", limits.ACL_DESCRIPTION),
         )
     if name_in_path not in ("", name):
         raise Refusal(400, "Bad request: AuthMethod Name in URL and payload do not match")
-    bodies.check_name("Auth Method", name)
+    acl_requests.check_name("Auth Method", name)
     if method.token_ttl_ns and method.token_ttl_ns < _TOKEN_TTL_MIN_NS:
         ttl, least = format_duration(method.token_ttl_ns), format_duration(_TOKEN_TTL_MIN_NS)
         raise Refusal(500, f"MaxTokenTTL {ttl} cannot be less than {least}")

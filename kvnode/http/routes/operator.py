@@ -10,20 +10,19 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
+from kvnode.acl.filtered_store import unfiltered_registry
 from kvnode.acl.rules import Access
-from kvnode.acl.seen import unfiltered_registry
 from kvnode.errors import BadRequest
-from kvnode.go_json import Members, load
-from kvnode.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
-from kvnode.http.completion import wait_for
+from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
 from kvnode.http.context import CONSUL_VERSION, HttpSettings
-from kvnode.http.items import Document, Items
-from kvnode.http.lists import Listed
+from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.listing.list_builder import Listed
 from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, json_answer
-from kvnode.http.needs import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.operations import Ask, Listing, Read, Request, Write
 from kvnode.http.parameters import DC, FLAG, INTEGER, Parameter
-from kvnode.http.query import Options
+from kvnode.http.query_options import Options
+from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
 from kvnode.raft.types import NodeId
@@ -36,7 +35,8 @@ from kvnode.replica.facade import (
     Status,
     UpgradeStatus,
 )
-from kvnode.store.control import AutopilotSet
+from kvnode.replica.futures import wait_for
+from kvnode.store.commands.cluster import AutopilotSet
 from kvnode.store.store import Store
 from kvnode.store.view import View
 

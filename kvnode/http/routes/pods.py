@@ -7,14 +7,14 @@ from functools import partial
 
 import structlog
 
-from kvnode.http.completion import wait_for
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, Response, dump_json
-from kvnode.http.needs import OPERATOR_READ
 from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
+from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Route
 from kvnode.replica.facade import PodStatus
+from kvnode.replica.futures import wait_for
 
 _LOG = structlog.get_logger("kvnode.http")
 

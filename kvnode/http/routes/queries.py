@@ -1,4 +1,4 @@
-"""``/v1/query``: prepared queries, see ``kvnode.prepared_queries``."""
+"""``/v1/query``: prepared queries, see ``kvnode.catalog.prepared_queries``."""
 
 from __future__ import annotations
 
@@ -9,25 +9,10 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.commands import Need
+from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
-from kvnode.errors import BadRequest
-from kvnode.go_text import quote
-from kvnode.http.access import AccessControl
-from kvnode.http.acl.bodies import is_id
-from kvnode.http.acl.rows import AclRows, Change
-from kvnode.http.context import HttpSettings
-from kvnode.http.items import Document, Items
-from kvnode.http.large_bodies import if_large
-from kvnode.http.messages import VARY, Response
-from kvnode.http.needs import by_data
-from kvnode.http.operations import Listing, Read, Request
-from kvnode.http.parameters import BLOCKING, DC, INTEGER, PRETTY, Parameter
-from kvnode.http.registry.query_bodies import check_query, check_template, read_query
-from kvnode.http.registry.registry_json import health_json
-from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
-from kvnode.prepared_queries import (
+from kvnode.auth.enforcer import AccessControl
+from kvnode.catalog.prepared_queries import (
     Get,
     Query,
     find_all,
@@ -40,10 +25,25 @@ from kvnode.prepared_queries import (
     rows_without,
     session_of,
 )
+from kvnode.catalog.query_definitions import check_query, check_template, read_query
+from kvnode.catalog.serializers import health_json
+from kvnode.errors import BadRequest
+from kvnode.gocompat.go_text import quote
+from kvnode.http.context import HttpSettings
+from kvnode.http.large_bodies import if_large
+from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.messages import VARY, Response
+from kvnode.http.operations import Listing, Read, Request
+from kvnode.http.parameters import BLOCKING, DC, INTEGER, PRETTY, Parameter
+from kvnode.http.route_permissions import by_data
+from kvnode.http.router import Route
+from kvnode.http.routes.acl_crud import AclRows, Change
+from kvnode.http.routes.acl_requests import is_id
+from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.acl import read_query_index
+from kvnode.store.catalog_reads import Instance
+from kvnode.store.commands.acl import read_query_index
 from kvnode.store.engine import Engine
-from kvnode.store.registry_reads import Instance
 from kvnode.store.store import Store
 from kvnode.store.view import View
 

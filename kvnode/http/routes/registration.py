@@ -13,31 +13,31 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
+from kvnode.acl.filtered_store import unfiltered_registry
 from kvnode.acl.rules import Access
-from kvnode.acl.seen import unfiltered_registry
+from kvnode.catalog import definitions as bodies
+from kvnode.catalog.filter_fields import CHECK, SERVICE, Field
+from kvnode.catalog.filters import parse_filter
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.errors import BadRequest
-from kvnode.go_text import FALSE, TRUE, quote
+from kvnode.gocompat.go_text import FALSE, TRUE, quote
 from kvnode.http.context import HttpSettings
-from kvnode.http.items import Document, Items
 from kvnode.http.large_bodies import if_large
+from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import JSON_TYPE, VARY, Response, json_answer
-from kvnode.http.needs import Needs, by_data, named
 from kvnode.http.operations import REGISTRY, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import DC, FILTER, FLAG, PRETTY, WAIT, Parameter
-from kvnode.http.query import Options
-from kvnode.http.registry import agent_lists
-from kvnode.http.registry import registration_bodies as bodies
-from kvnode.http.registry.agent_lists import Asked
-from kvnode.http.registry.filter_fields import CHECK, SERVICE, Field
-from kvnode.http.registry.filters import parse_filter
+from kvnode.http.query_options import Options
+from kvnode.http.route_permissions import Needs, by_data, named
 from kvnode.http.router import Route
+from kvnode.http.routes import agent_lists
+from kvnode.http.routes.agent_lists import Asked
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.store.commands import Command, check_command
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import CRITICAL, PASSING, WARNING, Check
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.base import Command, check_command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, Check
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from kvnode.store.view import View

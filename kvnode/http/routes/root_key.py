@@ -9,19 +9,19 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from kvnode.acl.commands import Need
+from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
-from kvnode.http.completion import wait_for
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response
-from kvnode.http.needs import by_data
 from kvnode.http.operations import Found, Operation, Read, Request, Write
 from kvnode.http.parameters import CONSISTENT, MAX_STALE, STALE
-from kvnode.http.query import Options
+from kvnode.http.query_options import Options
+from kvnode.http.route_permissions import by_data
 from kvnode.http.router import Route
 from kvnode.http.routes import kv
 from kvnode.http.routes.pods import find_pods
 from kvnode.replica.facade import PodValue, ReadView
+from kvnode.replica.futures import wait_for
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 

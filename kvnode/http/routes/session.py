@@ -8,27 +8,27 @@ from operator import attrgetter
 from typing import Any, Final
 
 from kvnode import limits
-from kvnode.acl.commands import Need
+from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
+from kvnode.catalog.field_rules import SESSION, FieldChecker
 from kvnode.errors import PermissionDenied
-from kvnode.go_json import Members, load
-from kvnode.go_text import INT64_MAX, format_duration, parse_duration_ns
+from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns
 from kvnode.http.context import HttpSettings
-from kvnode.http.entries import session_json
-from kvnode.http.items import Document, Items
+from kvnode.http.kv_serializers import session_json
 from kvnode.http.large_bodies import if_large
+from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import JSON_TYPE, VARY, Response, json_answer, json_string
-from kvnode.http.needs import by_data
 from kvnode.http.operations import SESSIONS, Ask, Found, Listing, Read, Request, Watch, Write
 from kvnode.http.parameters import BLOCKING, DC, IDEMPOTENCY_KEY, PRETTY, READING
-from kvnode.http.query import NO_OPTIONS, Options
-from kvnode.http.registry.members import SESSION, FieldChecker
+from kvnode.http.query_options import NO_OPTIONS, Options
+from kvnode.http.route_permissions import by_data
 from kvnode.http.router import Route
-from kvnode.http.session_ids import canonical
+from kvnode.http.routes.session_ids import canonical
 from kvnode.net.api_error import Refusal
-from kvnode.store.fields import is_session_id
-from kvnode.store.locks import SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, RELEASE, Session
+from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
+from kvnode.store.encoding.records import DELETE, RELEASE, Session
+from kvnode.store.encoding.validation import is_session_id
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from kvnode.store.view import View

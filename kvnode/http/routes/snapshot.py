@@ -19,8 +19,8 @@ from typing import IO, Final, TypeVar
 import structlog
 from prometheus_client import CollectorRegistry
 
-from kvnode.acl.seen import judge
-from kvnode.archive import (
+from kvnode.acl.filtered_store import judge
+from kvnode.backup.archive import (
     Container,
     Loaded,
     Meta,
@@ -40,18 +40,18 @@ from kvnode.errors import (
 )
 from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import Stream, Upload, close_spool, leave_room, open_spool
-from kvnode.http.completion import catch_up, wait_for
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Response, json_answer
-from kvnode.http.needs import ACL_WRITE
 from kvnode.http.operations import Request
 from kvnode.http.parameters import CONSISTENT, DC, FLAG, NUMBER, Parameter
-from kvnode.http.query import Options
+from kvnode.http.query_options import Options
+from kvnode.http.route_permissions import ACL_WRITE
 from kvnode.http.router import Route
 from kvnode.http.runner import read_head
 from kvnode.limits import RESTORE_INDEX_BUMP, LimitError
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView
+from kvnode.replica.futures import catch_up, wait_for
 from kvnode.store.engine import Engine
 from kvnode.store.view import View
 

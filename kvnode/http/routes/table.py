@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from prometheus_client import CollectorRegistry
 
+from kvnode.auth.enforcer import AccessControl
 from kvnode.http import openapi
-from kvnode.http.access import AccessControl
 from kvnode.http.context import HttpContext
+from kvnode.http.listing.response_cache import Shared
 from kvnode.http.router import Route
-from kvnode.http.routes import absent
+from kvnode.http.routes import unsupported
 from kvnode.http.routes.acl import AclRoutes
 from kvnode.http.routes.agent import AgentRoutes
 from kvnode.http.routes.catalog import CatalogRoutes
@@ -17,7 +18,6 @@ from kvnode.http.routes.feed import Feeds
 from kvnode.http.routes.health import HealthRoutes
 from kvnode.http.routes.kv import KeyRoutes
 from kvnode.http.routes.operator import OperatorRoutes
-from kvnode.http.routes.pages import PageRoutes
 from kvnode.http.routes.pods import PodsRoute
 from kvnode.http.routes.queries import QueryRoutes
 from kvnode.http.routes.registration import RegistrationRoutes
@@ -26,7 +26,7 @@ from kvnode.http.routes.session import SessionRoutes
 from kvnode.http.routes.snapshot import SnapshotRoutes
 from kvnode.http.routes.times import TimesRoute
 from kvnode.http.routes.txn import TxnRoute
-from kvnode.http.shared import Shared
+from kvnode.http.routes.ui import PageRoutes
 
 
 def build_routes(
@@ -53,7 +53,7 @@ def build_routes(
         *TimesRoute(context.changed_at).routes(),
         *HealthRoutes(context).routes(),
         *AclRoutes(replica, access, settings).routes(),
-        *absent.routes(),
+        *unsupported.routes(),
         *PageRoutes(ui=settings.ui, root=not settings.root_key).routes(),
         *(RootKeyRoutes(context).routes() if settings.root_key else ()),
     )

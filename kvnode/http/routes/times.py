@@ -6,11 +6,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
 
-from kvnode.go_text import parse_uint
+from kvnode.gocompat.go_text import parse_uint
 from kvnode.http.messages import JSON_TYPE, Response, dump_json
-from kvnode.http.needs import anybody
 from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
+from kvnode.http.route_permissions import anybody
 from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
 

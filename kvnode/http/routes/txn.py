@@ -13,33 +13,33 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from kvnode.acl.filtered_store import judge_transaction
 from kvnode.acl.rules import Access
-from kvnode.acl.seen import judge_transaction
-from kvnode.go_json import Members, kind_of, load
-from kvnode.go_text import quote
+from kvnode.catalog import definitions as bodies
+from kvnode.catalog.field_rules import TXN, TXN_KV, TXN_RECORD, FieldChecker
+from kvnode.catalog.serializers import Json, check_json, node_json, service_json
+from kvnode.gocompat.go_json import Members, kind_of, load
+from kvnode.gocompat.go_text import quote
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
-from kvnode.http.entries import entry_json
-from kvnode.http.items import ARRAY, Body, Layout
+from kvnode.http.kv_serializers import entry_json
 from kvnode.http.large_bodies import if_large
+from kvnode.http.listing.json_stream import ARRAY, Body, Layout
 from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, prettify
 from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
-from kvnode.http.query import Options
-from kvnode.http.registry import registration_bodies as bodies
-from kvnode.http.registry.members import TXN, TXN_KV, TXN_RECORD, FieldChecker
-from kvnode.http.registry.registry_json import Json, check_json, node_json, service_json
+from kvnode.http.query_options import Options
 from kvnode.http.router import Route
-from kvnode.http.session_ids import canonical
+from kvnode.http.routes.session_ids import canonical
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReadView
-from kvnode.store.fields import checker
-from kvnode.store.records import KVPair
-from kvnode.store.registry_records import AnyRecord, Check, Node, Service
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.txn import ADDING_VERBS, WRITING_VERBS, Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
+from kvnode.store.encoding.records import KVPair
+from kvnode.store.encoding.validation import checker
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
-from kvnode.store.steps import Steps
 from kvnode.store.store import Moment, Store
-from kvnode.store.txn import ADDING_VERBS, WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.view import View
 
 _VERBS: Final = {

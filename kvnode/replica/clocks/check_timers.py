@@ -12,12 +12,12 @@ from typing import Final
 
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.store.commands import Command
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import CRITICAL, Check, fold
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.catalog import CRITICAL, Check, fold
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn
 
 RETRY_S: Final = 1.0
 """Pause before an expiry or a deregistration is proposed again."""

@@ -9,7 +9,7 @@ from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.raft.types import Term
 from kvnode.replica.node import Node
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 
 STEP_MAX_S: Final = 1.0

@@ -14,13 +14,13 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.store.commands import Command
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.locks import KvLock, KvPut, PutMode
-from kvnode.store.records import LOCK_DELAY_MAX_NS
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.sessions import KvLock, KvPut, PutMode
+from kvnode.store.commands.txn import Txn, Verb
+from kvnode.store.encoding.records import LOCK_DELAY_MAX_NS
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, Verb
 
 MARKS_MAX: Final = 4096
 """Times remembered; when there are more, the oldest delays are taken for younger than they are."""

@@ -19,16 +19,16 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from kvnode.addresses import parse_address
+from kvnode.net.addresses import parse_address
 from kvnode.raft.types import Index, Member
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
 from kvnode.replica.membership.addresses import AddressBook, shown_address
 from kvnode.replica.node import Node
-from kvnode.store.commands import Command
-from kvnode.store.registry import Deregister, Register
-from kvnode.store.registry_reads import Registry
-from kvnode.store.registry_records import CRITICAL, MEMBER_CHECK, PASSING, Check, Service
-from kvnode.store.registry_records import Node as CatalogNode
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.encoding.catalog import CRITICAL, MEMBER_CHECK, PASSING, Check, Service
+from kvnode.store.encoding.catalog import Node as CatalogNode
 
 SERVICE: Final = "consul"
 """What clients look for: the service that every server offers."""

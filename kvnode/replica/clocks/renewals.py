@@ -20,7 +20,6 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from kvnode.bounds import ARRAY_LEN_MAX
 from kvnode.errors import (
     STOPPING,
     BadRequest,
@@ -35,10 +34,11 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.node import Node
-from kvnode.store.commands import check_command
-from kvnode.store.fields import is_session_id
-from kvnode.store.locks import SessionCreate
-from kvnode.store.records import Session
+from kvnode.store.commands.base import check_command
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.records import Session
+from kvnode.store.encoding.validation import is_session_id
+from kvnode.wire_limits import ARRAY_LEN_MAX
 
 RENEWALS_PER_REQUEST_MAX: Final = 256
 REQUESTS_MAX: Final = 8

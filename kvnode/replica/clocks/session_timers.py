@@ -12,7 +12,7 @@ from typing import Final
 
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock
-from kvnode.store.records import Session
+from kvnode.store.encoding.records import Session
 from kvnode.store.store import Store
 
 NODE_CHECK: Final = "serfHealth"

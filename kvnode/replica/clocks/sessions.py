@@ -12,8 +12,8 @@ from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
 from kvnode.replica.clocks.lock_delays import LockDelays
 from kvnode.replica.clocks.session_timers import SessionTimers
 from kvnode.replica.node import Node
-from kvnode.store.locks import ReapLockDelays, SessionDestroy
-from kvnode.store.records import Session
+from kvnode.store.commands.sessions import ReapLockDelays, SessionDestroy
+from kvnode.store.encoding.records import Session
 
 REAP_AT_MOST: Final = 1000
 """Lock-delays forgotten by one entry, so that applying it stays short."""

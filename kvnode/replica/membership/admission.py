@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from kvnode.errors import MembershipRefused, NotLeader, RemoteProtocolError
-from kvnode.levels import too_old
+from kvnode.feature_levels import too_old
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Member, NodeId
 from kvnode.replica.membership.addresses import AddressBook

@@ -28,7 +28,7 @@ from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.parameters import NS, autopilot_configuration
 from kvnode.replica.membership.scaling import Scaling
 from kvnode.replica.node import Node
-from kvnode.store.control import AutopilotConfiguration
+from kvnode.store.commands.cluster import AutopilotConfiguration
 
 
 class Autopilot:

@@ -18,21 +18,21 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from kvnode.bounds import ADDRESSES_MAX
 from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member
 from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.founding import (
+from kvnode.replica.membership.bootstrap import (
     Answer,
     Pledge,
     cluster_id_of,
     first_entries,
     founders,
 )
-from kvnode.replica.membership.invitations import ASK_TIMEOUT_S, Invitations
+from kvnode.replica.membership.manual_joins import ASK_TIMEOUT_S, Invitations
 from kvnode.replica.membership.peers import PeerFinder, join_request, own_pledge
 from kvnode.replica.node import Node
+from kvnode.wire_limits import ADDRESSES_MAX
 
 
 class Formation:

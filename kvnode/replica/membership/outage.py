@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.replica.contact import LeaderContact
+from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.node import Node
 
 OUTAGE_MS: Final = 15_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.replica.node import Node
-from kvnode.store.control import AutopilotConfiguration
+from kvnode.store.commands.cluster import AutopilotConfiguration
 
 NS: Final = 10**9
 CONTACT_THRESHOLD_S: Final = 0.2

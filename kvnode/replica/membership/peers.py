@@ -9,7 +9,7 @@ from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.founding import Pledge
+from kvnode.replica.membership.bootstrap import Pledge
 from kvnode.replica.node import Node
 
 WHERE_MAX = 64

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kvnode.cluster_ids import is_successor
 from kvnode.errors import ClusterReplaced, Removed
+from kvnode.net.cluster_ids import is_successor
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.node import Node

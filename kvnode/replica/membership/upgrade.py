@@ -1,4 +1,4 @@
-"""The cluster's feature level: when it rises, and what has to wait until then (``kvnode.levels``).
+"""The cluster's feature level: when it rises, and what has to wait until then (``kvnode.feature_levels``).
 
 Every node knows what each member understands by its introduction. The leader raises the level through the
 log once all members, learners and read replicas included, have understood a higher one for
@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from kvnode.errors import KvnodeError, LevelTooLow, NoLeader, RemoteProtocolError
-from kvnode.levels import LEVEL, level_of, release_of, version_of
+from kvnode.feature_levels import LEVEL, level_of, release_of, version_of
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
@@ -23,8 +23,8 @@ from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.node import Node
 from kvnode.replica.requests.service import LEVELS
-from kvnode.store.commands import Command
-from kvnode.store.control import RaiseLevel
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.results import Result
 
 

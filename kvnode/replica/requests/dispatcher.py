@@ -23,17 +23,17 @@ from kvnode.replica.requests.pending import (
     WriteRequest,
     weight_of,
 )
-from kvnode.store.acl import Permitted, without_permit
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvCopy
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvDeleteTree
-from kvnode.store.locks import KvLock, KvPut, SessionDestroy
-from kvnode.store.registry import Deregister, Register, UpdateCheck
+from kvnode.scheduling.budget import Backlog
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.acl import Permitted, without_permit
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvDeleteTree
+from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.sessions import KvLock, KvPut, SessionDestroy
+from kvnode.store.commands.txn import Txn
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps
-from kvnode.store.txn import Txn
-from kvnode.turns import Backlog
 
 _CHECKED: Final = (
     frozenset({KvLock, Txn, KvPut, Idempotent, KvDeleteTree, KvCopy, SessionDestroy, Deregister})

@@ -14,7 +14,6 @@ from functools import partial
 from itertools import repeat
 from typing import Any
 
-from kvnode.bounds import UNSENT_BYTES_MAX
 from kvnode.errors import (
     BadRequest,
     DiskNearlyFull,
@@ -43,13 +42,14 @@ from kvnode.replica.requests.large_deletions import may_be_large
 from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.requests.service import LEVELS
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.store.acl import without_permit
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvCopy
-from kvnode.store.idempotency import Idempotent
+from kvnode.scheduling.steps import Steps, finish
+from kvnode.store.commands.acl import without_permit
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.txn import PAIR_OVERHEAD, Txn
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps, finish
-from kvnode.store.txn import PAIR_OVERHEAD, Txn
+from kvnode.wire_limits import UNSENT_BYTES_MAX
 
 WRITE_REQUESTS_MAX = 32
 LONG_REQUESTS_MAX = 2

@@ -15,15 +15,15 @@ from kvnode.errors import (
 )
 from kvnode.ports import Done, Hello
 from kvnode.replica.codec import encode
-from kvnode.replica.contact import LeaderContact
 from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
+from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.node import Node
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
-from kvnode.store.commands import Command, adds_data
+from kvnode.scheduling.budget import Backlog
+from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.base import Command, adds_data
 from kvnode.store.results import Result
-from kvnode.store.steps import Steps
-from kvnode.turns import Backlog
 
 _DEFAULT: Final = Consistency.DEFAULT
 _STALE: Final = Consistency.STALE

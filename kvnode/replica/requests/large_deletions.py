@@ -1,7 +1,7 @@
 """Deletions of large trees, and ends of sessions and nodes with much on them, on their way into the log.
 
 Such a deletion can be prepared while other entries are applied, by who knows at which index it will come
-(``kvnode.store.prepared``). So the leader chooses a place ahead of the log's end. Others' writes go on, and
+(``kvnode.store.precompute``). So the leader chooses a place ahead of the log's end. Others' writes go on, and
 fill the log up to there; what is missing when every voter is ready is filled with empty entries. (One that
 is not would answer no read until it is.) Whatever goes wrong, the deletion is proposed as any other write. A
 transaction that deletes a large tree goes the same way, and so does a copy or a move of one.
@@ -20,11 +20,11 @@ from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
 from kvnode.replica.node import Node
 from kvnode.replica.requests.pending import KEPT, PendingRequests, WriteRequest
-from kvnode.replica.requests.preparer import Preparer
+from kvnode.replica.requests.precomputer import Preparer
 from kvnode.replica.requests.service import LEVELS
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvDeleteTree
-from kvnode.store.prepared import parts_of
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDeleteTree
+from kvnode.store.precompute import parts_of
 
 AHEAD_MIN: Final = 64
 AHEAD_MAX: Final = 8192

@@ -21,12 +21,12 @@ from kvnode.errors import (
     Timeout,
 )
 from kvnode.raft.types import Index, Term
-from kvnode.store.acl import RULES_CHANGED, without_permit
-from kvnode.store.commands import Command
-from kvnode.store.idempotency import Idempotent
-from kvnode.store.kv import KvSet
+from kvnode.store.commands.acl import RULES_CHANGED, without_permit
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.txn import Txn
 from kvnode.store.results import RefusalReason, Refused, Result
-from kvnode.store.txn import Txn
 
 REQUEST_OVERHEAD: Final = 256
 """Bytes counted per request besides its data."""

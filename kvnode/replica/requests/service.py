@@ -9,8 +9,8 @@ from typing import Any, Final
 from kvnode.errors import KvnodeError, NotLeader, RemoteProtocolError
 from kvnode.ports import Done, Hello
 from kvnode.replica.node import Node
-from kvnode.store.steps import Steps
-from kvnode.turns import Backlog
+from kvnode.scheduling.budget import Backlog
+from kvnode.scheduling.steps import Steps
 
 Method = Callable[[Hello, Any, Done[Any]], None]
 """Answers a peer's request, now or later, exactly once. Nothing of the payload has been checked. A long

@@ -24,13 +24,13 @@ from kvnode.replica.codec import decode
 from kvnode.replica.node import Node
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.state.restoring import Rebuilt, Restorer
-from kvnode.store.commands import Command
+from kvnode.scheduling.steps import Job, Steps
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.engine import Engine
-from kvnode.store.kv import KvSet
-from kvnode.store.prepared import parts_of
-from kvnode.store.restore import RestoreDrop, RestoreFinish
+from kvnode.store.precompute import parts_of
 from kvnode.store.results import Result
-from kvnode.store.steps import Job, Steps
 
 ENTRIES_AT_ONCE: Final = 256
 """Entries that take effect together: applying so many short ones takes a few milliseconds."""

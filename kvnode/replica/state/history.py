@@ -11,7 +11,7 @@ from kvnode.errors import KvnodeError
 from kvnode.raft.types import Role
 from kvnode.replica.node import Node
 from kvnode.replica.requests.intake import Intake
-from kvnode.store.history import TrimHistory
+from kvnode.store.commands.history import TrimHistory
 from kvnode.store.results import Result
 
 TRIM_AT_MOST = 1000

@@ -16,8 +16,8 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.node import Node
 from kvnode.replica.requests.service import LEVELS
+from kvnode.store.commands.restore import Rebuild, RestoreFinish
 from kvnode.store.engine import Engine, EngineFactory
-from kvnode.store.restore import Rebuild, RestoreFinish
 
 Rebuilt = tuple[Engine | None, str]
 """The fresh engine, which is current from now on; or None and what was wrong."""

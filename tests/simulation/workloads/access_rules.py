@@ -8,10 +8,17 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvnode.acl.documents import Token, hashed, to_document
-from kvnode.store.acl import ACL_INDEX, AclPut, AclWrite, Permitted, read_acl_index, read_acl_row
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvSet
+from kvnode.acl.models import Token, hashed, to_document
+from kvnode.store.commands.acl import (
+    ACL_INDEX,
+    AclPut,
+    AclWrite,
+    Permitted,
+    read_acl_index,
+    read_acl_row,
+)
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import Refused, Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Client

@@ -22,7 +22,7 @@ import random
 from typing import Any, ClassVar
 
 from kvnode.raft.types import Membership
-from kvnode.store.commands import Command
+from kvnode.store.commands.base import Command
 from kvnode.store.results import Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client

@@ -19,14 +19,14 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.clocks.key_timers import Timed
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
 from kvnode.replica.facade import Consistency
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvAdd, KvCopy, KvExpire
-from kvnode.store.idempotency import Idempotent, ReapIdempotencyKeys
-from kvnode.store.kv import KvDelete, KvSet
-from kvnode.store.locks import KvPut
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
+from kvnode.store.commands.sessions import KvPut
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode

@@ -1,8 +1,8 @@
 """Blocking queries, as HTTP clients make them, on a key and on prefixes, from node to node (RC-64, RC-65).
 
-The room's own code runs (``http.kv``, ``http.blocking``, ``http.lists``) on the process's clock. A watcher
-asks again with the index that it was given, here or at another node. The index is never 0; it falls only
-for a list whose tombstones were reaped, and then the client begins anew, as Consul's do; an
+The room's own code runs (``http.kv``, ``http.blocking``, ``http.listing.list_builder``) on the process's
+clock. A watcher asks again with the index that it was given, here or at another node. The index is never
+0; it falls only for a list whose tombstones were reaped, and then the client begins anew, as Consul's do; an
 answer shows nothing newer than its index, and nothing changes without it. After the faults have ended every
 watcher gets to see the last state, and a few last changes must wake everybody whom they concern.
 """
@@ -15,17 +15,17 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from kvnode.errors import KvnodeError
+from kvnode.http.admission import Gate
 from kvnode.http.blocking import Blocking
 from kvnode.http.context import HttpSettings
-from kvnode.http.gate import Gate
-from kvnode.http.lists import Lists
+from kvnode.http.listing.list_builder import Lists
 from kvnode.http.messages import Response, header_pairs
 from kvnode.http.routes import kv
 from kvnode.http.runner import Runner
 from kvnode.ports import Done
 from kvnode.replica.replica import Replica
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client, GaveUp

@@ -14,13 +14,13 @@ from functools import partial
 from typing import NamedTuple
 
 from kvnode.errors import Compacted, KvnodeError
-from kvnode.store.commands import Command
-from kvnode.store.history import Change, Changes, Position, TrimHistory
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.records import KV, KVPair, decode_key, key_range
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.history import Change, Changes, Position, TrimHistory
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode

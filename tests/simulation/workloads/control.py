@@ -11,8 +11,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Any
 
-from kvnode.store.commands import Command
-from kvnode.store.control import (
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import (
     EVENTS_KEPT,
     AutopilotConfiguration,
     AutopilotSet,

@@ -7,8 +7,8 @@ falls; at the end nothing acknowledged is missing.
 from __future__ import annotations
 
 from kvnode.errors import KvnodeError
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.history.linearizability import Verdict, check

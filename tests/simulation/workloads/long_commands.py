@@ -15,13 +15,13 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.errors import KvnodeError
-from kvnode.store.commands import Command
-from kvnode.store.extensions import KvCopy
-from kvnode.store.kv import KvDeleteTree, KvSet
-from kvnode.store.locks import SessionDestroy
-from kvnode.store.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.sessions import SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.results import Value
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode

@@ -18,11 +18,11 @@ from dataclasses import dataclass
 from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.check_timers import EXPIRED
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
-from kvnode.store.commands import Command
-from kvnode.store.locks import SessionCreate, SessionDestroy
-from kvnode.store.records import RELEASE
-from kvnode.store.registry import Deregister, Register, UpdateCheck
-from kvnode.store.registry_records import (
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
     CRITICAL,
     MEMBER_CHECK,
@@ -35,9 +35,9 @@ from kvnode.store.registry_records import (
     CheckDefinition,
     Service,
 )
+from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Result, TxnOutcome, Value
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode

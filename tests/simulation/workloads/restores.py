@@ -17,14 +17,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from kvnode.errors import KvnodeError
-from kvnode.levels import level_of
-from kvnode.store.acl import read_acl_index, read_acl_rows
-from kvnode.store.commands import Command
+from kvnode.feature_levels import level_of
+from kvnode.store.commands.acl import read_acl_index, read_acl_rows
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, header_row
+from kvnode.store.commands.restore_catalog import AclMode
+from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.engine import Row
-from kvnode.store.kv import KvSet
-from kvnode.store.registry_records import Check, Node, Service
-from kvnode.store.restore import RestoreDrop, RestoreFinish, header_row
-from kvnode.store.restore_catalog import AclMode
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client

@@ -25,9 +25,15 @@ from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
 from kvnode.replica.clocks.session_timers import FACTOR, NODE_CHECK
 from kvnode.replica.replica import Replica
-from kvnode.store.commands import Command
-from kvnode.store.locks import KvLock, KvUnlock, ReapLockDelays, SessionCreate, SessionDestroy
-from kvnode.store.records import DELETE, RELEASE, Session
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.sessions import (
+    KvLock,
+    KvUnlock,
+    ReapLockDelays,
+    SessionCreate,
+    SessionDestroy,
+)
+from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from kvnode.errors import KvnodeError
 from kvnode.replica.facade import Consistency
-from kvnode.store.commands import Command
-from kvnode.store.kv import KvSet
-from kvnode.store.records import KVPair
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import Result, TxnOutcome, Value
 from kvnode.store.store import Store
-from kvnode.store.txn import Txn, TxnOp, Verb
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode

@@ -1,4 +1,5 @@
-"""Machines of two versions: the cluster's feature level follows the oldest of them (``kvnode.levels``).
+"""Machines of two versions: the cluster's feature level follows the oldest of them
+(``kvnode.feature_levels``).
 
 Only in mixed seeds, where machines are upgraded and taken back at any moment. Clients ask for the level to
 be raised, at any node and at any time. It may rise only when no member has run the released version for a
@@ -10,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kvnode.errors import KvnodeError, LevelTooLow
-from kvnode.levels import LEVEL
+from kvnode.feature_levels import LEVEL
 from kvnode.ports import Done
 from kvnode.raft.types import Entry, NodeId
 from kvnode.replica.codec import encode
 from kvnode.replica.replica import Replica
-from kvnode.store.control import RaiseLevel
+from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation

@@ -1,0 +1,396 @@
+"""A read-only view of the store that contains only the rows that one token may read.
+
+Every read, list, history and feed finds its rows through an engine. The engine in this module filters them by
+the ACLs, so no read can forget to, and indexes are those of visible rows. A table that is not named here
+appears empty.
+
+A filtered view cannot tell a hidden row from a missing one. Use it to choose what to return, never to decide
+anything else: code that computes a status or skips a write authorizes the request and then reads
+``unfiltered_registry``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from functools import partial
+from typing import Any, Final, cast
+
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.permissions import Need, judge_operations, visible, with_hidden_ranges
+from kvnode.acl.rules import Access
+from kvnode.errors import PermissionDenied
+from kvnode.scheduling.steps import Steps
+from kvnode.store.catalog_reads import EachRow, Registry
+from kvnode.store.commands.cluster import Event, decode_event
+from kvnode.store.commands.history import Changes, Position, Revisions, changes
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding import records
+from kvnode.store.encoding.catalog import (
+    CHECK_INDEX,
+    NODE_INDEX,
+    SERVICE_INDEX,
+    Check,
+    decode_check,
+    decode_node,
+    decode_service,
+)
+from kvnode.store.encoding.history import decode_change_key, decode_revision_key
+from kvnode.store.encoding.records import SESSION_ID_CHARACTERS, KVPair, decode_session, key_range
+from kvnode.store.engine import Engine, EngineSnapshot, Row, Rows, Source
+from kvnode.store.results import TxnOutcome
+from kvnode.store.store import Store
+from kvnode.store.view import View
+
+Test = Callable[[Authorizer, bytes, bytes], bool]
+"""Whether a row, raw key and record, may be seen."""
+
+_SERVICE: Final = b"service."
+_SHARED_INDEXES: Final = frozenset(
+    name.encode() for name in (CHECK_INDEX, NODE_INDEX, SERVICE_INDEX)
+)
+
+
+def _key(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+    return authorizer.allows("key", Access.READ, raw[1:])
+
+
+def _held(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+    key = raw[1 + SESSION_ID_CHARACTERS :]
+    return authorizer.allows("key", Access.LIST if authorizer.requires_list else Access.READ, key)
+
+
+def _change(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+    return authorizer.allows("key", Access.READ, decode_change_key(raw)[1])
+
+
+def _revision(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+    return authorizer.allows("key", Access.READ, decode_revision_key(raw)[0])
+
+
+def _session(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
+    return authorizer.allows("session", Access.READ, decode_session(raw, record).node.encode())
+
+
+def _event(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
+    return authorizer.allows("event", Access.READ, decode_event(raw, record).name.encode())
+
+
+def _node(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
+    return authorizer.allows("node", Access.READ, decode_node(raw, record).name.encode())
+
+
+def _service(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
+    return authorizer.allows("service", Access.READ, decode_service(raw, record).name.encode())
+
+
+def _check(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
+    check = decode_check(raw, record)
+    return authorizer.allows("node", Access.READ, check.node.encode()) and (
+        not check.service_name
+        or authorizer.allows("service", Access.READ, check.service_name.encode())
+    )
+
+
+def _index(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+    name = raw[1:]
+    if name.startswith(_SERVICE):
+        return authorizer.allows("service", Access.READ, name[len(_SERVICE) :])
+    return name in _SHARED_INDEXES
+
+
+def _always(_authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
+    return True
+
+
+def _never(_authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
+    return False
+
+
+_BY_KEY: Final = frozenset(
+    {records.KV, records.TOMBSTONES, records.TREE_TOMBSTONES, records.DELAYS, records.TTLS}
+)
+"""The tables whose rows are found by a key alone."""
+_TESTS: Final[dict[int, Test]] = {
+    table[0]: test
+    for table, test in {
+        **dict.fromkeys(_BY_KEY, _key),
+        records.HELD: _held,
+        records.CHANGES: _change,
+        records.REVISIONS: _revision,
+        records.SESSIONS: _session,
+        records.EVENTS: _event,
+        records.NODES: _node,
+        records.SERVICES: _service,
+        records.CHECKS: _check,
+        records.INDEXES: _index,
+        # These lead to rows above, or say nothing of anybody's data.
+        records.BY_NAME: _always,
+        records.BY_SERVICE: _always,
+        records.PARAMETERS: _always,
+    }.items()
+}
+
+
+def _visible(
+    authorizer: Authorizer,
+    scan: Callable[..., Rows],
+    start: bytes,
+    stop: bytes | None,
+    *,
+    reverse: bool,
+) -> Rows:
+    """Yield the rows of a scan that may be seen.
+
+    Hidden keys are jumped over: there may be millions of them, and nobody else has a turn before the next
+    row.
+    """
+    table = start[:1]
+    if table not in _BY_KEY or stop is None or stop > key_range(table, b"")[1]:
+        with closing(scan(start, stop, reverse=reverse)) as rows:
+            for raw, record in rows:
+                if _TESTS.get(raw[0], _never)(authorizer, raw, record):
+                    yield raw, record
+        return
+    ranges = authorizer.readable_keys()
+    for begin, end in reversed(ranges) if reverse else ranges:
+        first = max(start, table + begin)
+        last = stop if end is None else min(stop, table + end)
+        if first < last:
+            with closing(scan(first, last, reverse=reverse)) as rows:
+                if authorizer.takes_notes:
+                    yield from (row for row in rows if _key(authorizer, *row))
+                else:
+                    yield from rows
+
+
+def _shown(authorizer: Authorizer, raw: bytes, record: bytes | None) -> bytes | None:
+    """Return a record if it may be seen."""
+    is_seen = record is not None and _TESTS.get(raw[0], _never)(authorizer, raw, record)
+    return record if is_seen else None
+
+
+class _Snapshot:
+    """What may be seen of one moment."""
+
+    def __init__(self, whole: EngineSnapshot, authorizer: Authorizer) -> None:
+        self.whole = whole
+        self.authorizer = authorizer
+
+    def get(self, raw: bytes) -> bytes | None:
+        return _shown(self.authorizer, raw, self.whole.get(raw))
+
+    def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
+        return _visible(self.authorizer, self.whole.scan, start, stop, reverse=reverse)
+
+    def close(self) -> None:
+        self.whole.close()
+
+
+class _Registry(Registry):
+    """The visible part of the catalog."""
+
+    __slots__ = ("_whole",)
+
+    def __init__(self, source: Source, each_row: EachRow | None, whole: Registry) -> None:
+        super().__init__(source, each_row)
+        self._whole = whole
+
+    def checks_of(self, node: str, service_id: str) -> list[Check]:
+        """Return all checks that determine the health of a visible service, as Consul does.
+
+        Without a hidden check, a critical instance would appear to be passing.
+        """
+        return self._whole.checks_of(node, service_id)
+
+
+class _View(View):
+    """What may be seen of one moment, for long reads."""
+
+    __slots__ = ()
+
+    def each_row(self, start: bytes, stop: bytes) -> Iterator[Row | None]:
+        """Yield rows; hidden ones take a step each as well, so that they hold up nobody."""
+        snapshot = cast("_Snapshot", self._snapshot)
+        for row in View(snapshot.whole, self.meta).each_row(start, stop):
+            is_seen = row is not None and _shown(snapshot.authorizer, *row) is not None
+            yield row if is_seen else None
+
+    @property
+    def authorizer(self) -> Authorizer:
+        return cast("_Snapshot", self._snapshot).authorizer
+
+    def unfiltered(self) -> View:
+        """Return the same moment without the filter. It is closed together with this view."""
+        return View(cast("_Snapshot", self._snapshot).whole, self.meta)
+
+    def registry(self) -> Registry:
+        """Return the visible nodes, services and checks."""
+        return _Registry(self._snapshot, self.each_row, self.unfiltered().registry())
+
+    def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
+        """Evaluate a transaction that ``judge_transaction`` has authorized."""
+        command = with_hidden_ranges(self.authorizer, command)
+        return visible(self.authorizer, (yield from self.unfiltered().evaluating(command)))
+
+
+class _Engine:
+    """What may be seen of a store's engine, whichever that is by then. There is nothing to write with."""
+
+    def __init__(self, store: Store, authorizer: Authorizer) -> None:
+        self._store = store
+        self._authorizer = authorizer
+
+    def get(self, raw: bytes) -> bytes | None:
+        return _shown(self._authorizer, raw, self._store.engine.get(raw))
+
+    def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
+        return _visible(self._authorizer, self._store.engine.scan, start, stop, reverse=reverse)
+
+    def snapshot(self) -> EngineSnapshot:
+        return _Snapshot(self._store.engine.snapshot(), self._authorizer)
+
+
+class SeenStore(Store):
+    """The store through the eyes of one token. For reads alone."""
+
+    __slots__ = ("_authorizer", "_whole")
+
+    def __init__(self, whole: Store, authorizer: Authorizer, viewer: str) -> None:
+        """Look at a store; ``viewer`` is who looks."""
+        self._whole = whole
+        self._authorizer = authorizer
+        self.engine = cast("Engine", _Engine(whole, authorizer))
+        self.viewer = viewer
+
+    def __getattr__(self, name: str) -> Any:
+        """Take the rest from the store as it is by then; ``_meta`` without the number of keys."""
+        value = getattr(self._whole, name)
+        return value._replace(count=UNKNOWN) if name == "_meta" else value
+
+    def _ask(self, key: bytes) -> None:
+        if not self._authorizer.allows("key", Access.READ, key):
+            raise PermissionDenied(lacks=str(Need("key", Access.READ, key)))
+
+    def get(self, key: bytes) -> KVPair | None:
+        """Return a key, or None.
+
+        Raises:
+            PermissionDenied: Whether it exists or not.
+        """
+        self._ask(key)
+        return self._whole.get(key)
+
+    def key_index(self, pair: KVPair) -> int:
+        """Index of a read of one key."""
+        return self._whole.key_index(pair)
+
+    def events(self) -> tuple[Event, ...]:
+        """Return the newest events, oldest first."""
+        allows = self._authorizer.allows
+        return tuple(
+            [
+                event
+                for event in self._whole.events()
+                if allows("event", Access.READ, event.name.encode())
+            ]
+        )
+
+    def registry(self) -> Registry:
+        """Return the visible nodes, services and checks."""
+        return _Registry(self.engine, None, self._whole.registry())
+
+    def evaluate(self, command: Txn) -> TxnOutcome:
+        """Evaluate a transaction that ``judge_transaction`` has authorized."""
+        command = with_hidden_ranges(self._authorizer, command)
+        return visible(self._authorizer, self._whole.evaluate(command))
+
+    def view(self) -> View:
+        """Open a view of this moment, for reads that may be long."""
+        return _View(self.engine.snapshot(), self._meta, self.restored_index)
+
+    def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:
+        """Return a key's newest revisions; raises as ``get``."""
+        self._ask(key)
+        return super().history(key, limit=limit, bytes_max=bytes_max)
+
+    def changes(
+        self,
+        since: Position,
+        prefix: bytes = b"",
+        *,
+        rows_max: int = 1000,
+        bytes_max: int = 512 * 1024,
+    ) -> Changes:
+        """Return the changes under a prefix behind a point, in order.
+
+        Hidden ones count toward ``rows_max``, so that they hold up nobody. So an answer that is not
+        complete may name one in its ``position``, and ``whole`` may be False for one: neither is to be shown.
+        """
+        is_seen = partial(self._authorizer.allows, "key", Access.READ)
+        whole = self._whole
+        return changes(whole.engine, whole.meta, since, prefix, rows_max, bytes_max, is_seen)
+
+    def sees_below(self, prefix: bytes) -> bool:
+        """Whether no key under a prefix is hidden."""
+        return self._authorizer.allows_below(prefix, Access.READ)
+
+    def as_of(self, key: bytes, index: int) -> KVPair | None:
+        """Return a key as it was at an index; raises as ``get``."""
+        self._ask(key)
+        return super().as_of(key, index)
+
+
+def _authorizer_of(source: Store | View) -> Authorizer | None:
+    if isinstance(source, SeenStore):
+        return source._authorizer
+    return source.authorizer if isinstance(source, _View) else None
+
+
+def may_see(source: Store | View, need: Need) -> bool:
+    """Whether the token behind a store or view has a permission. Always true without ACLs."""
+    authorizer = _authorizer_of(source)
+    return authorizer is None or need.is_met(authorizer)
+
+
+def reads_any_below(source: Store | View, prefix: bytes) -> bool:
+    """Whether the token behind a store or view may read some key under a prefix, by its rules alone."""
+    authorizer = _authorizer_of(source)
+    return authorizer is None or authorizer.reads_any_below(prefix)
+
+
+def unreadable_prefix(prefix: bytes) -> PermissionDenied:
+    """Return the error for a token that may read no key under a prefix."""
+    return PermissionDenied(lacks=str(Need("key", Access.READ, prefix, below=True)))
+
+
+def unfiltered_registry(source: Store | View) -> Registry:
+    """Return the whole catalog behind a store or view. The caller must authorize what it reveals."""
+    if isinstance(source, SeenStore):
+        return source._whole.registry()
+    return (source.unfiltered() if isinstance(source, _View) else source).registry()
+
+
+def judge(store: Store, needs: Iterable[Need]) -> None:
+    """Refuse what the owner of a store's view may not do.
+
+    Raises:
+        PermissionDenied: Just that.
+    """
+    if isinstance(store, SeenStore):
+        for need in needs:
+            need.judge(store._authorizer)
+
+
+def judge_transaction(store: Store, command: Txn) -> None:
+    """The same for a transaction that is evaluated.
+
+    Raises:
+        OperationsDenied: Some of it is not allowed.
+    """
+    if isinstance(store, SeenStore):
+        judge_operations(store._authorizer, command, store._whole)
+
+
+UNKNOWN: Final = -1
+"""``Meta.count`` where hidden keys must not be counted."""

@@ -1,0 +1,246 @@
+"""Finds tokens, policies and roles, and what they allow, in the rows of the store."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from threading import Lock
+from typing import Final, TypeVar
+
+from kvnode.acl.models import (
+    KINDS,
+    MANAGEMENT_ID,
+    SECRET,
+    AuthMethod,
+    BindingRule,
+    Grants,
+    Policy,
+    Role,
+    Token,
+    from_row,
+)
+from kvnode.acl.rules import INTENTION, NAMED, WHOLE, Access, ParsedRules, Rule, parse_stored_rules
+from kvnode.acl.templates import rules_for
+from kvnode.errors import PermissionDenied
+from kvnode.gocompat.go_text import quote
+from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
+from kvnode.store.engine import Source
+
+D = TypeVar("D", Token, Policy, Role, AuthMethod, BindingRule)
+N = TypeVar("N", Policy, Role)
+
+MANAGEMENT: Final = Policy(
+    MANAGEMENT_ID,
+    "global-management",
+    "Builtin Policy that grants unlimited access",
+    "".join(
+        [
+            f'{resource}_prefix "" {{\n\tpolicy = "write"\n'
+            + ('\tintentions = "write"\n' if resource == "service" else "")
+            + "}\n"
+            for resource in NAMED
+        ]
+        + [f'{resource} = "write"\n' for resource in WHOLE]
+    ),
+)
+"""The policy that is there without a row."""
+_FIND: Final = (
+    Rule("node", "", True, Access.READ),
+    Rule("service", "", True, Access.READ),
+)
+"""What identities may do: find all services."""
+_NAME: Final = re.compile(rb'"name":("(?:[^"\\]|\\.)*")')
+_PLAIN_SECRET: Final = re.compile(rb'"secret":"(\w+)"')
+
+
+class _RuleCache:
+    """An LRU cache of parsed policies, limited by the length of their texts. It is thread-safe.
+
+    Every login is an ACL change, after which a node resolves all tokens again.
+    """
+
+    _CHARACTERS_MAX: Final = 8 << 20
+    _ENTRY_COST: Final = 256
+    """Added to the length of each text, which limits the number of short ones."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[str, ParsedRules | str] = OrderedDict()
+        self._size = 0
+        self._lock = Lock()
+
+    def parse(self, text: str) -> ParsedRules | str:
+        """Return the parsed text, or the message of its syntax error."""
+        with self._lock:
+            if text in self._entries:
+                self._entries.move_to_end(text)
+                return self._entries[text]
+        parsed: ParsedRules | str
+        try:
+            parsed = parse_stored_rules(text)
+        except ValueError as error:
+            parsed = str(error)
+        with self._lock:
+            if text not in self._entries:
+                self._entries[text] = parsed
+                self._size += len(text) + self._ENTRY_COST
+            while self._size > self._CHARACTERS_MAX:
+                self._size -= len(self._entries.popitem(last=False)[0]) + self._ENTRY_COST
+        return parsed
+
+
+_CACHE: Final = _RuleCache()
+
+
+def read_rules(text: str) -> ParsedRules:
+    """Call ``parse_stored_rules`` through a cache. Any thread may call this."""
+    parsed = _CACHE.parse(text)
+    if isinstance(parsed, str):
+        raise ValueError(parsed)  # noqa: TRY004  # the text is invalid, not its type
+    return parsed
+
+
+def rules_of(source: Source, token: Token, datacenter: str) -> Iterator[Rule]:
+    """Yield all rules that a token has in a datacenter, directly and through its roles.
+
+    Raises:
+        PermissionDenied: One of its policies cannot be parsed, so its denies are unknown. Only a restore
+            can store such a policy.
+    """
+    all_grants = [token.grants, *[role.grants for role in roles_of(source, token)]]
+    for policy in policies_of(source, all_grants):
+        if datacenter in (policy.datacenters or (datacenter,)):
+            try:
+                yield from read_rules(policy.rules).rules
+            except ValueError as error:
+                problem = f"the token's policy {quote(policy.name)} has a syntax error; update it"
+                raise PermissionDenied(f"Permission denied: {problem}", lacks=problem) from error
+    for grants in all_grants:
+        yield from _identity_rules(grants, datacenter)
+
+
+def roles_of(source: Source, token: Token) -> list[Role]:
+    """Return the roles of a token that still exist."""
+    found = [find(source, Role, role_id) for role_id in token.roles]
+    return [role for role in found if role is not None]
+
+
+def policies_of(source: Source, all_grants: Iterable[Grants]) -> list[Policy]:
+    """Return the linked policies that still exist, each of them once."""
+    ids = dict.fromkeys([policy_id for grants in all_grants for policy_id in grants.policies])
+    found = [find_policy(source, policy_id) for policy_id in ids]
+    return [policy for policy in found if policy is not None]
+
+
+def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
+    """Yield the rules of service identities, node identities and templated policies."""
+    for name, *datacenters in grants.services:
+        if datacenter not in (datacenters or (datacenter,)):
+            continue
+        yield from _FIND
+        for service in (name, f"{name}-sidecar-proxy"):
+            yield Rule("service", service, False, Access.WRITE)
+            yield Rule(INTENTION, service, False, Access.READ)
+    for name, where in grants.nodes:
+        if where == datacenter:
+            yield Rule("service", "", True, Access.READ)
+            yield Rule("node", name, False, Access.WRITE)
+    for template, name, *datacenters in grants.templates:
+        if datacenter in (datacenters or (datacenter,)):
+            yield from rules_for(template, name)
+
+
+def find(source: Source, kind: type[D], row_id: str) -> D | None:
+    """Return a token by its accessor, a policy or a role by its id."""
+    row = read_acl_row(source.get, KINDS[kind], row_id)
+    return None if row is None else from_row(kind, row)
+
+
+def find_policy(source: Source, policy_id: str) -> Policy | None:
+    """Return a policy, the built-in one included."""
+    return MANAGEMENT if policy_id == MANAGEMENT_ID else find(source, Policy, policy_id)
+
+
+def find_all(source: Source, kind: type[D], since: str = "") -> Iterator[D]:
+    """Yield all of a kind in the order of their ids; ``since``: from this one on."""
+    for row in read_acl_rows(source, KINDS[kind], since):
+        yield from_row(kind, row)
+
+
+def find_named(source: Source, kind: type[N], name: str) -> N | None:
+    """Return the policy or role with a name, the built-in one included. All are looked at."""
+    if name == MANAGEMENT.name and isinstance(MANAGEMENT, kind):
+        return MANAGEMENT
+    mark = json.dumps(name).encode()  # only those that mention it are read in full
+    for row in read_acl_rows(source, KINDS[kind]):
+        if mark in row.document and (found := from_row(kind, row)).name == name:
+            return found
+    return None
+
+
+class NameIndex:
+    """Resolves many names of policies or roles with at most one scan. It is valid until a row changes."""
+
+    def __init__(self, source: Source, kind: type[Policy | Role]) -> None:
+        self._source = source
+        self._kind = kind
+
+    def find(self, name: str) -> str:
+        """Return the ID for a name, or "" if there is none."""
+        return self._ids.get(name, "")
+
+    def find_any_case(self, name: str) -> str:
+        """Like ``find``, but ignore case. Of several matches, the name in lower case is preferred."""
+        return self.find(name.lower()) or self._folded_ids.get(name.lower(), "")
+
+    @cached_property
+    def _ids(self) -> dict[str, str]:
+        ids = {MANAGEMENT.name: MANAGEMENT_ID} if self._kind is Policy else {}
+        for row in read_acl_rows(self._source, KINDS[self._kind]):
+            if match := _NAME.search(row.document):  # avoids decoding the rules
+                ids.setdefault(json.loads(match[1]), row.row_id)
+        return ids
+
+    @cached_property
+    def _folded_ids(self) -> dict[str, str]:
+        return {name.lower(): row_id for name, row_id in self._ids.items()}
+
+
+def binding_rule_rows(source: Source, method: str) -> list[AclRow]:
+    """Return the rows of an auth method's binding rules, without decoding any rule."""
+    mark = b'"method":' + json.dumps(method).encode()
+    return [row for row in read_acl_rows(source, KINDS[BindingRule]) if mark in row.document]
+
+
+def find_by_secret(source: Source, secret: str) -> Token | None:
+    """Return the token with this secret, which is ``hashed``: how long it takes says nothing about any."""
+    row = read_acl_row(source.get, SECRET, secret)
+    token = None if row is None else find(source, Token, row.document.decode())
+    # A restore may bring the former secret of a token that was made anew.
+    return token if token is not None and token.secret == secret else None
+
+
+def each_logged_in(source: Source, method: str) -> Iterator[tuple[str, str] | None]:
+    """Yield accessor and secret of the tokens that an auth method gave, and None for each other token.
+
+    There may be thousands, so they are not decoded: ``to_document`` has one spelling, and within a text each
+    quote is escaped.
+    """
+    mark = b'"auth_method":' + json.dumps(method).encode()
+    for row in read_acl_rows(source, KINDS[Token]):
+        if mark in row.document:
+            plain = _PLAIN_SECRET.search(row.document)
+            yield row.row_id, plain[1].decode() if plain else from_row(Token, row).secret
+        else:
+            yield None
+
+
+def has_rules(source: Source) -> bool:
+    """Whether there is anything but tokens for management."""
+    kinds: tuple[type[Policy | Role | AuthMethod | BindingRule], ...]
+    kinds = (Policy, Role, AuthMethod, BindingRule)
+    return any(next(read_acl_rows(source, KINDS[kind]), None) is not None for kind in kinds) or any(
+        token.grants != Grants((MANAGEMENT_ID,)) or token.roles for token in find_all(source, Token)
+    )

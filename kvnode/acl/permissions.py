@@ -1,0 +1,321 @@
+"""What each command of the store needs, so that no way into the log is without a check."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache, partial
+from itertools import compress
+from typing import Any, Final, NamedTuple
+
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.rules import Access
+from kvnode.errors import PermissionDenied
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.catalog_txn import deregistering, find_record, registering
+from kvnode.store.commands.cluster import AutopilotSet, EventFire
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import WRITING_VERBS, Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import Check, Node, Record, Service, fold, service_key
+from kvnode.store.results import TxnOutcome
+from kvnode.store.store import Store
+
+
+class Need(NamedTuple):
+    """Access to one name, or to a resource without names."""
+
+    resource: str
+    access: Access
+    name: bytes = b""
+    below: bool = False
+    """To every key that begins with the name."""
+
+    def is_met(self, authorizer: Authorizer) -> bool:
+        """Whether the rules allow it. ``list`` is required only under the key-list policy."""
+        if self.access is Access.LIST and not authorizer.requires_list:
+            return True
+        if self.below:
+            return authorizer.allows_below(self.name, self.access)
+        return authorizer.allows(self.resource, self.access, self.name)
+
+    def judge(self, authorizer: Authorizer) -> None:
+        """Refuse what the rules do not allow.
+
+        Raises:
+            PermissionDenied: Just that.
+        """
+        if not self.is_met(authorizer):
+            raise PermissionDenied(lacks=str(self))
+
+    def __str__(self) -> str:
+        """Name it for the log: ``key:write on app/x``."""
+        name = self.name.decode("utf-8", "replace")
+        where = f" on {name}{'…' if self.below else ''}" if self.name or self.below else ""
+        return f"{self.resource}:{self.access.name.lower()}{where}"
+
+
+Needs = Callable[[Any, Store], Iterator[Need]]
+_Owners = Callable[[], list[Node]]
+"""Returns the nodes with the ids that a command names. It looks at all nodes, so it is asked only if need be.
+"""
+
+
+def _key(command: Any, _: Store) -> Iterator[Need]:
+    yield Need("key", Access.WRITE, command.key)
+
+
+def _tree(command: KvDeleteTree, _: Store) -> Iterator[Need]:
+    yield Need("key", Access.WRITE, command.prefix, below=True)
+
+
+def _copy(command: KvCopy, _: Store) -> Iterator[Need]:
+    """Require read on the source, or write for a move, and write on the target."""
+    if command.tree:  # the copy reveals the names of the keys
+        yield Need("key", Access.LIST, command.source)
+    source = Access.WRITE if command.move else Access.READ
+    yield Need("key", source, command.source, below=command.tree)
+    yield Need("key", Access.WRITE, command.target, below=command.tree)
+
+
+def _session(command: SessionDestroy, store: Store) -> Iterator[Need]:
+    session = store.session(command.session_id)
+    if session is not None:
+        yield Need("session", Access.WRITE, session.node.encode())
+
+
+def _register(command: Register, store: Store, owners: _Owners | None = None) -> Iterator[Need]:
+    """Write what is registered, and what it replaces."""
+    registry = Registry(store.engine)
+    yield from _set_node(command, registry, owners)
+    service = command.service
+    if service is not None:
+        yield Need("service", Access.WRITE, service.name.encode())
+        former = registry.service(command.node, service.service_id)
+        if former is not None:  # it may get another name
+            yield Need("service", Access.WRITE, former.name.encode())
+    for check in command.checks:
+        is_judged = service is not None and check.service_id == service.service_id
+        yield from _set_check(check, registry, is_judged=is_judged)
+
+
+def _set_check(check: Check, registry: Registry, *, is_judged: bool) -> Iterator[Need]:
+    """Write the check's service, or its node; ``is_judged``: the service is written as well."""
+    replaced = registry.check(check.node, check.check_id)
+    if replaced is not None:  # it may be that of another service
+        yield _of_check(registry, replaced)
+    if not is_judged or not check.service_id:
+        yield _of_check(registry, check)
+
+
+def _set_node(command: Register, registry: Registry, owners: _Owners | None) -> Iterator[Need]:
+    """Write the node, unless it is there and stays as it is."""
+    record, known = command.record, registry.node(command.node)
+    if record is None:
+        return
+    if known is not None:
+        as_known = record._replace(create_index=known.create_index, modify_index=known.modify_index)
+        if command.skip_node_update or as_known == known:
+            return
+        yield _of_node(known.name)  # its name may be spelt otherwise
+    yield _of_node(command.node)
+    if record.node_id and (known is None or known.node_id != record.node_id):
+        for other in owners() if owners else registry.nodes_with([record.node_id]):
+            if other.node_id == record.node_id:  # this gets a new name, and what is on it goes
+                yield _of_node(other.name)
+
+
+def _of_node(name: str) -> Need:
+    return Need("node", Access.WRITE, name.encode())
+
+
+def _of_check(registry: Registry, check: Check) -> Need:
+    service = registry.service(check.node, check.service_id) if check.service_id else None
+    if service is not None:
+        return Need("service", Access.WRITE, service.name.encode())
+    return _of_node(check.node)
+
+
+def _deregister(command: Deregister, store: Store) -> Iterator[Need]:
+    registry = Registry(store.engine)
+    if command.service_id:
+        service = registry.service(command.node, command.service_id)
+        if service is not None:
+            yield Need("service", Access.WRITE, service.name.encode())
+            return
+    elif command.check_id:
+        check = registry.check(command.node, command.check_id)
+        if check is not None:
+            yield _of_check(registry, check)
+            return
+    node = registry.node(command.node)
+    yield _of_node(command.node if node is None else node.name)
+
+
+def _update_check(command: UpdateCheck, store: Store) -> Iterator[Need]:
+    registry = Registry(store.engine)
+    check = registry.check(command.node, command.check_id)
+    yield _of_node(command.node) if check is None else _of_check(registry, check)
+
+
+NEEDS: Final[dict[type[Command], Needs]] = {
+    **dict.fromkeys((KvSet, KvPut, KvAdd, KvLock, KvUnlock, KvDelete), _key),
+    KvDeleteTree: _tree,
+    KvCopy: _copy,
+    SessionCreate: lambda command, _: iter([Need("session", Access.WRITE, command.node.encode())]),
+    SessionDestroy: _session,
+    Register: _register,
+    Deregister: _deregister,
+    UpdateCheck: _update_check,
+    EventFire: lambda command, _: iter([Need("event", Access.WRITE, command.name.encode())]),
+    AutopilotSet: lambda *_: iter([Need("operator", Access.WRITE)]),
+    AclWrite: lambda *_: iter([Need("acl", Access.WRITE)]),
+}
+"""By class of command; of a transaction see ``judge_operations``. What is not here is not for clients."""
+
+
+def rests_on_records(command: Command, store: Store) -> bool:
+    """Whether it depends on what is registered what is needed: this node may not know the newest yet."""
+    if isinstance(command, Txn):
+        return any(op.record is not None and op.verb in WRITING_VERBS for op in command.ops)
+    if isinstance(command, SessionDestroy):
+        return store.session(command.session_id) is None  # it never gets another node
+    return isinstance(command, (Register, Deregister, UpdateCheck))
+
+
+def result_if_absent(authorizer: Authorizer, command: Command, store: Store) -> bool | None:
+    """Return the result of deregistering or updating a service or check that does not exist.
+
+    Proposing such a command needs ``node:write``, because the ID could be registered before it is applied. A
+    token that manages services gets the result without a log entry instead, so that an application learns
+    that its registration is gone. Returns None in every other case.
+    """
+    if not isinstance(command, (Deregister, UpdateCheck)):
+        return None
+    registry = Registry(store.engine)
+    if isinstance(command, Deregister) and command.service_id:
+        is_absent = registry.service(command.node, command.service_id) is None
+    else:
+        is_absent = bool(command.check_id) and not registry.check(command.node, command.check_id)
+    if is_absent and authorizer.allows_any("service", Access.WRITE):
+        return isinstance(command, Deregister)
+    return None
+
+
+class OperationsDenied(PermissionDenied):
+    """Some operations of a transaction are denied. ``positions`` holds their indexes."""
+
+    def __init__(self, missing: Mapping[int, Need]) -> None:
+        """Take the missing permission of each denied operation, by the operation's index."""
+        super().__init__(
+            lacks=", ".join(f"{need} (operation {at})" for at, need in missing.items())
+        )
+        self.positions = tuple(missing)
+
+
+def judge_operations(authorizer: Authorizer, command: Txn, store: Store) -> list[Need]:
+    """Authorize a transaction, and return the permissions that it uses.
+
+    ``get-tree`` needs no read permission, because it skips hidden keys (``with_hidden_ranges``).
+
+    Raises:
+        OperationsDenied: Some operations are not allowed.
+    """
+    set_before: set[bytes] = set()
+    nodes = [op.record.node for op in command.ops if op.record is not None]
+    ids = [node.node_id for node in nodes if node is not None and node.node_id]
+    owners = cache(partial(Registry(store.engine).nodes_with, ids)) if ids else list
+    used: list[Need] = []
+    missing: dict[int, Need] = {}
+    for position, op in enumerate(command.ops):
+        if op.verb == Verb.UNKNOWN:
+            continue
+        for need in _of_operation(op, store, set_before, owners):
+            if not need.is_met(authorizer):
+                missing[position] = need
+                break
+            used.append(need)
+    if missing:
+        raise OperationsDenied(missing)
+    return used
+
+
+def with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:
+    """Return a transaction whose ``get-tree`` operations skip the keys that may not be read."""
+    outermost: list[bytes] = []
+    for prefix in sorted({op.key for op in command.ops if op.verb == Verb.GET_TREE}):
+        if not (outermost and prefix.startswith(outermost[-1])):
+            outermost.append(prefix)
+    hidden = [
+        (start, end or b"")
+        for prefix in outermost
+        for start, end in authorizer.hidden_below(prefix)
+    ]
+    return command._replace(hidden=tuple(hidden)) if hidden else command
+
+
+def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
+    """Remove the results of a transaction that may not be read.
+
+    A stored result may be older than the rules, and a cluster below ``HIDDEN_LEVEL`` returns whole trees.
+    """
+    is_seen = authorizer.are_readable([pair.key for pair in outcome.pairs])
+    records = [
+        found._replace(position=is_seen.count(1, 0, found.position))
+        for found in outcome.records
+        if to_read(found.record.one).is_met(authorizer)
+    ]
+    return outcome._replace(pairs=tuple(compress(outcome.pairs, is_seen)), records=tuple(records))
+
+
+def _of_operation(
+    op: TxnOp, store: Store, set_before: set[bytes], owners: _Owners
+) -> Iterator[Need]:
+    """``set_before``: raw keys of services that earlier operations write; it is added to."""
+    if op.record is None:
+        yield _of_key(op)
+    elif op.verb == Verb.GET:
+        # What is not there goes by the names in the question. If it comes meanwhile, it is judged once more.
+        node = op.record.node
+        found: Record | None
+        if node is not None and node.node_id:
+            found = next((one for one in owners() if fold(one.node_id) == fold(node.node_id)), None)
+        else:
+            found = find_record(Registry(store.engine), op.record)
+        yield to_read(found or op.record.one)
+    elif op.verb not in (Verb.SET, Verb.CAS):
+        yield from _deregister(deregistering(op.record), store)
+    else:
+        check, service = op.record.check, op.record.service
+        if check is not None:
+            is_judged = service_key(check.node, check.service_id) in set_before
+            yield from _set_check(check, Registry(store.engine), is_judged=is_judged)
+            return
+        yield from _register(registering(op.record), store, owners)
+        if service is not None:
+            set_before.add(service_key(service.node, service.service_id))
+
+
+def to_read(record: Record) -> Need:
+    """Return what it needs to be told of a node, a service or a check."""
+    match record:
+        case Node():
+            return Need("node", Access.READ, record.name.encode())
+        case Service():
+            return Need("service", Access.READ, record.name.encode())
+        case Check(service_name=""):
+            return Need("node", Access.READ, record.node.encode())
+        case Check():
+            return Need("service", Access.READ, record.service_name.encode())
+
+
+def _of_key(op: TxnOp) -> Need:
+    if op.verb == Verb.GET_TREE:
+        return Need("key", Access.LIST, op.key)
+    # That a key does not exist is told to those who might create it, as in Consul.
+    writes = op.verb in WRITING_VERBS or op.verb == Verb.CHECK_NOT_EXISTS
+    access = Access.WRITE if writes else Access.READ
+    return Need("key", access, op.key, below=op.verb == Verb.DELETE_TREE)

@@ -1,0 +1,262 @@
+"""Enforces the ACLs for every request.
+
+Reads get a store without the rows that their token may not read (``kvnode.acl.filtered_store``). Commands are
+authorized before they are proposed (``kvnode.acl.permissions``). A node may learn of an ACL change a moment
+late, so a command carries the ACL index at which it was authorized and has no effect if the ACLs have changed
+since (``store.commands.acl.Permitted``). For the same reason a denial is final only once the node is up
+to date.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.filtered_store import SeenStore
+from kvnode.acl.lookup import find, find_by_secret, rules_of
+from kvnode.acl.models import ANONYMOUS, ANONYMOUS_ID, MANAGEMENT_ID, Grants, Role, Token, hashed
+from kvnode.acl.permissions import (
+    NEEDS,
+    Need,
+    judge_operations,
+    rests_on_records,
+    result_if_absent,
+    with_hidden_ranges,
+)
+from kvnode.auth.audit import AuditLog, Caller
+from kvnode.auth.freshness import AclFreshness
+from kvnode.auth.scope import idempotency_scope
+from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.limits import HIDDEN_RANGES, LimitError
+from kvnode.replica.facade import ReplicaFacade
+from kvnode.store.commands.acl import Permitted, read_acl_index
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import SCOPE_LEVEL, Idempotent
+from kvnode.store.commands.txn import HIDDEN_LEVEL, Txn, Verb
+from kvnode.store.results import Result
+
+_CACHED_TOKENS_MAX: Final = 10_000
+
+
+class AclSettings(Protocol):
+    """The settings that ACL enforcement depends on."""
+
+    @property
+    def datacenter(self) -> str:
+        """The datacenter's name, which decides whether a policy applies."""
+
+    @property
+    def acl_default_policy(self) -> str:
+        """``allow``, ``warn`` or ``deny``."""
+
+    @property
+    def acl_enable_key_list_policy(self) -> bool:
+        """Whether listing keys requires the ``list`` permission."""
+
+    @property
+    def acl_audit(self) -> str:
+        """Which events the audit log records."""
+
+    @property
+    def acl_default_token(self) -> str:
+        """The secret that applies to requests without a token."""
+
+    @property
+    def acl_initial_management(self) -> str:
+        """The secret of the management token that has no stored record."""
+
+
+class _Resolved(NamedTuple):
+    """A token, and everything that is derived from it until the next ACL change."""
+
+    token: Token
+    authorizer: Authorizer
+    store: SeenStore
+    scope: bytes
+    """The namespace of its idempotency keys."""
+
+
+class AccessControl:
+    """The cluster's ACLs, as one node enforces them."""
+
+    def __init__(
+        self,
+        replica: ReplicaFacade,
+        settings: AclSettings,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """Begin with an empty token cache."""
+        self._replica = replica
+        self._default_policy = settings.acl_default_policy
+        self._datacenter = settings.datacenter
+        self._requires_list = settings.acl_enable_key_list_policy
+        self.audit = AuditLog(settings.acl_audit)
+        self.freshness = AclFreshness(replica, clock)
+        self._without = settings.acl_default_token or ANONYMOUS
+        """The secret that applies to requests without a token."""
+        management = settings.acl_initial_management
+        self._management = hashed(management) if management else ""
+        self._callers: dict[str, _Resolved] = {}
+        """The token cache, by secret. Every ACL change empties it."""
+        self._as_of = -1
+
+    # -- who asks -------------------------------------------------------------------------------------
+
+    def token(self, secret: str) -> Token:
+        """Return whose secret it is.
+
+        Raises:
+            PermissionDenied: Nobody's.
+        """
+        return self._find(secret).token
+
+    def built_in(self) -> list[Token]:
+        """Return the tokens that are there without a row."""
+        found = [Token(ANONYMOUS_ID, hashed(ANONYMOUS), "Anonymous Token")]
+        if self._management:
+            grants = Grants((MANAGEMENT_ID,))
+            found.append(Token(MANAGEMENT_ID, self._management, "Initial Management Token", grants))
+        return found
+
+    def _find(self, secret: str) -> _Resolved:
+        as_of = read_acl_index(self._replica.store.engine.get)
+        if as_of != self._as_of or len(self._callers) >= _CACHED_TOKENS_MAX:
+            self._callers.clear()
+            self._as_of = as_of
+        found = self._callers.get(secret)
+        if found is None:
+            found = self._callers[secret] = self._meet(hashed(secret or self._without))
+        if found.token.expires and found.token.is_over(datetime.now(UTC)):
+            raise PermissionDenied("ACL not found")
+        return found
+
+    def _meet(self, key: str) -> _Resolved:
+        store = self._replica.store
+        token = find_by_secret(store.engine, key)
+        if token is None:
+            token = next((each for each in self.built_in() if each.secret == key), None)
+        if token is None:
+            raise PermissionDenied("ACL not found")
+        warns = self._default_policy == "warn"
+        authorizer = Authorizer(
+            rules_of(store.engine, token, self._datacenter),
+            default_allow=self._default_policy != "deny",
+            note=partial(self.audit.allowed_by_default, token.row_id) if warns else None,
+            requires_list=self._requires_list,
+        )
+        # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
+        seen = SeenStore(store, authorizer, f"{token.row_id}@{self._as_of}")
+        return _Resolved(token, authorizer, seen, idempotency_scope(token))
+
+    def is_current(self, secret: str) -> bool:
+        """Whether the local ACLs may authorize a stale read with this secret.
+
+        The token in the node's own settings cannot have been deleted, so it needs no confirmation.
+        """
+        return self.freshness.is_fresh or hashed(secret or self._without) == self._management
+
+    def is_management(self, secret: str) -> bool:
+        """Whether a token has the global-management policy in the local ACLs, directly or by a role."""
+        try:
+            token = self.token(secret)
+        except PermissionDenied:
+            return False
+        roles = [find(self._replica.store.engine, Role, role_id) for role_id in token.roles]
+        return any(MANAGEMENT_ID in each.grants.policies for each in (token, *roles) if each)
+
+    # -- what it may do -------------------------------------------------------------------------------
+
+    def store(self, secret: str) -> SeenStore:
+        """Return the store as the owner of a secret may see it."""
+        return self._find(secret).store
+
+    def check(self, caller: Caller, needs: Iterable[Need]) -> None:
+        """Authorize the permissions that a route declares, and write them to the audit log.
+
+        Raises:
+            PermissionDenied: A permission is missing.
+        """
+        required = []
+        for need in needs:  # one at a time: a route may parse the body to find the next one
+            need.judge(self._find(caller.secret).authorizer)
+            required.append(need)
+        if required:
+            self.audit.granted(caller, self._find(caller.secret).token.row_id, required)
+
+    def allows(self, secret: str, need: Need) -> bool:
+        """Whether the owner of a secret may do something; raises as ``token``."""
+        return need.is_met(self._find(secret).authorizer)
+
+    def permit(
+        self, caller: Caller, command: Command, *, is_sure: bool
+    ) -> tuple[Command, Authorizer]:
+        """Authorize a command, and return the command to propose with the authorizer that allowed it.
+
+        ``is_sure`` means that this node has just caught up with the leader. Without it, a command whose
+        authorization depends on more than the ACLs is denied, so that the caller catches up and tries again.
+
+        Raises:
+            OperationsDenied: Some operations of a transaction are not allowed.
+            PermissionDenied: The command is not allowed.
+            BadRequest: A transaction reads trees that the token's rules split into too many ranges.
+        """
+        found = self._find(caller.secret)
+        once = command if isinstance(command, Idempotent) else None
+        inner = command if once is None else once.command
+        store = self._replica.store
+        is_scoped = once is not None and store.level() >= SCOPE_LEVEL
+        # A node that has not yet applied the new level would not find a first attempt that has a scope.
+        if not is_sure and (rests_on_records(inner, store) or (once is not None and not is_scoped)):
+            raise PermissionDenied
+        if isinstance(inner, Txn):
+            used = judge_operations(found.authorizer, inner, store)
+            if store.level() >= HIDDEN_LEVEL:
+                inner = _with_hidden_ranges(found.authorizer, inner)
+        else:
+            used = list(NEEDS[type(inner)](inner, store))
+            for need in used:
+                need.judge(found.authorizer)
+        if self.audit.logs_all_writes:
+            self.audit.granted(caller, found.token.row_id, used)
+        if once is not None:
+            inner = once._replace(command=inner, scope=found.scope if is_scoped else b"")
+        # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
+        return Permitted(self._as_of, inner) if self._as_of else inner, found.authorizer
+
+    def result_if_absent(self, secret: str, command: Command) -> Result | None:
+        """Return the result of a denied command whose target does not exist; see ``acl.permissions``."""
+        try:
+            authorizer = self._find(secret).authorizer
+        except PermissionDenied:
+            return None
+        store = self._replica.store
+        value = result_if_absent(authorizer, command, store)
+        return None if value is None else Result(value, store.data_index)
+
+    # -- the audit log --------------------------------------------------------------------------------
+
+    def accessor(self, secret: str) -> str:
+        """Return the accessor ID of a token, or an empty string if the token is unknown."""
+        try:
+            return self.token(secret).row_id
+        except PermissionDenied:
+            return ""
+
+    def refused(self, caller: Caller, denied: PermissionDenied) -> None:
+        """Write a final denial to the audit log."""
+        self.audit.denied(caller, self.accessor(caller.secret), denied.lacks)
+
+
+def _with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:
+    command = with_hidden_ranges(authorizer, command)
+    if command.hidden:
+        trees = sum(op.verb == Verb.GET_TREE for op in command.ops)
+        try:
+            HIDDEN_RANGES.check(trees * len(command.hidden))
+        except LimitError as error:
+            raise BadRequest(f"{error}; read longer prefixes") from error
+    return command

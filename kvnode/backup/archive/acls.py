@@ -1,0 +1,430 @@
+"""Access rules in an archive: tokens, policies, roles, auth methods and binding rules, as Consul's records.
+
+Consul stores the secret of a token, and kvnode only its hash. So each token is written with its hash, in a
+member that Consul ignores: restored into kvnode, its secret stays valid. For Consul it has a new secret, made
+from the hash: the old one does not work there; whoever manages tokens can read the new one and hand it out.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from hashlib import sha256
+from struct import Struct
+from struct import error as StructError
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from kvnode.acl.lookup import find, find_all, find_policy
+from kvnode.acl.models import (
+    ANONYMOUS,
+    ANONYMOUS_ID,
+    BIND_TYPES,
+    BOOTSTRAP,
+    MANAGEMENT_ID,
+    AuthMethod,
+    BindingRule,
+    Grants,
+    Policy,
+    Role,
+    Token,
+    hashed,
+    put,
+    token_rows,
+)
+from kvnode.acl.models import KINDS as ROW_KINDS
+from kvnode.acl.rules import parse_stored_rules
+from kvnode.acl.templates import TEMPLATES
+from kvnode.backup.archive import state as records
+from kvnode.backup.archive.omissions import Omission, Omissions
+from kvnode.backup.archive.state import (
+    Fields,
+    exact_json,
+    exact_text,
+    indexes,
+    number,
+    raw_bytes,
+    read_indexes,
+    several,
+    text,
+    texts,
+    write_record,
+)
+from kvnode.errors import BadArchive, BadRequest
+from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index, read_acl_row
+from kvnode.store.commands.base import check_command
+from kvnode.store.encoding.validation import INT64_MAX
+from kvnode.store.view import View
+
+KINDS: Final = frozenset(
+    {
+        *(records.ACL_TOKEN, records.ACL_POLICY, records.ACL_ROLE),
+        *(records.ACL_BINDING_RULE, records.ACL_AUTH_METHOD),
+    }
+)
+_WARNINGS_MAX: Final = 100
+_TABLES: Final = (
+    b"acl-tokens",
+    b"acl-policies",
+    b"acl-roles",
+    b"acl-binding-rules",
+    b"acl-auth-methods",
+)
+_BOOTSTRAPPED: Final = b"acl-token-bootstrap"
+"""Consul's index of the first token: while there is none, anybody may make one."""
+_TIME: Final = Struct(">Bqih")
+"""Go's binary form: version, seconds since the year 1, nanoseconds, minutes from UTC (-1: UTC itself)."""
+_YEAR_1: Final = datetime(1, 1, 1, tzinfo=UTC)
+_CONFIG_DEPTH_MAX: Final = 32
+_is_hash: Final = re.compile("[0-9a-f]{64}").fullmatch
+
+
+# --- out -----------------------------------------------------------------------------------
+
+
+def access_records(view: View) -> Iterator[bytes]:
+    """Yield the records of all access rules; nothing where there are none."""
+    # Lists, since a view allows one walk at a time, and to look up what these refer to is another.
+    for token in list(find_all(view, Token)):
+        yield write_record(records.ACL_TOKEN, _token_fields(view, token))
+    for policy in find_all(view, Policy):
+        datacenters = list(policy.datacenters) or None
+        fields = _described(policy) | {b"Rules": policy.rules, b"Datacenters": datacenters}
+        yield write_record(records.ACL_POLICY, fields)
+    for role in list(find_all(view, Role)):
+        yield write_record(records.ACL_ROLE, _described(role) | _grants(view, role.grants))
+    for rule in find_all(view, BindingRule):
+        yield write_record(
+            records.ACL_BINDING_RULE,
+            {
+                b"ID": rule.row_id,
+                b"Description": rule.description,
+                b"AuthMethod": rule.method,
+                b"Selector": rule.selector,
+                b"BindType": rule.bind_type,
+                b"BindName": rule.bind_name,
+                b"BindVars": {b"Name": rule.bind_variable} if rule.bind_variable else None,
+                **indexes(rule),
+            },
+        )
+    for method in find_all(view, AuthMethod):
+        yield write_record(
+            records.ACL_AUTH_METHOD,
+            {
+                b"Name": method.row_id,
+                b"Type": method.type,
+                b"DisplayName": method.display_name,
+                b"Description": method.description,
+                b"MaxTokenTTL": method.token_ttl_ns,
+                b"TokenLocality": method.locality,
+                b"Config": _consul_config(method.config),
+                records.EXTRA: {b"JSON": method.config},
+                **indexes(method),
+            },
+        )
+    index = read_acl_index(view.get)
+    if index:
+        for name in _TABLES:
+            yield write_record(records.TABLE_INDEX, {b"Key": name, b"Value": index})
+    first = read_acl_row(view.get, *BOOTSTRAP)
+    if first is not None:
+        made_at = {b"Key": _BOOTSTRAPPED, b"Value": first.modify_index}
+        yield write_record(records.TABLE_INDEX, made_at)
+
+
+def _consul_config(config: str) -> object:
+    """Decode the configuration of an auth method for Consul; kvnode restores the exact JSON instead.
+
+    Earlier releases accepted any nesting depth. Parts that are too deep to encode or decode become null.
+    """
+    try:
+        return _pruned(json.loads(config), _CONFIG_DEPTH_MAX)
+    except RecursionError:
+        return None
+
+
+def _pruned(value: object, depth: int) -> object:
+    if isinstance(value, dict):
+        return {key: _pruned(item, depth - 1) for key, item in value.items()} if depth else None
+    if isinstance(value, list):
+        return [_pruned(item, depth - 1) for item in value] if depth else None
+    return value
+
+
+def _described(value: Policy | Role) -> Fields:
+    head = {b"ID": value.row_id, b"Name": value.name, b"Description": value.description}
+    return {**head, **indexes(value)}
+
+
+def _token_fields(view: View, token: Token) -> Fields:
+    roles = [find(view, Role, role_id) for role_id in token.roles]
+    seed = sha256(b"Consul" + token.secret.encode()).digest()[:16]
+    is_anonymous = token.row_id == ANONYMOUS_ID
+    return {
+        b"AccessorID": token.row_id,
+        b"SecretID": ANONYMOUS if is_anonymous else str(UUID(bytes=seed, version=4)),
+        b"Description": token.description,
+        b"Roles": [{b"ID": role.row_id, b"Name": role.name} for role in roles if role] or None,
+        b"Local": token.local,
+        b"AuthMethod": token.auth_method,
+        b"CreateTime": _go_time(token.created),
+        b"ExpirationTime": _go_time(token.expires) if token.expires else None,
+        records.EXTRA: {b"Secret": token.secret},
+        **_grants(view, token.grants),
+        **indexes(token),
+    }
+
+
+def _grants(view: View, grants: Grants) -> Fields:
+    policies = [find_policy(view, policy_id) for policy_id in grants.policies]
+    services = [
+        {b"ServiceName": name, b"Datacenters": datacenters or None}
+        for name, *datacenters in grants.services
+    ]
+    nodes = [{b"NodeName": name, b"Datacenter": where} for name, where in grants.nodes]
+    templates = [
+        {
+            b"TemplateName": template,
+            b"TemplateVariables": {b"Name": name} if name else None,
+            b"Datacenters": datacenters or None,
+        }
+        for template, name, *datacenters in grants.templates
+    ]
+    return {
+        b"Policies": [{b"ID": p.row_id, b"Name": p.name} for p in policies if p] or None,
+        b"ServiceIdentities": services or None,
+        b"NodeIdentities": nodes or None,
+        **({b"TemplatedPolicies": templates} if templates else {}),
+    }
+
+
+def _go_time(stamp: str) -> bytes:
+    since = datetime.fromisoformat(stamp) - _YEAR_1 if stamp else timedelta()
+    return _TIME.pack(1, since.days * 86_400 + since.seconds, since.microseconds * 1000, -1)
+
+
+# --- in ------------------------------------------------------------------------------------
+
+
+class AclRecord(NamedTuple):
+    """A row of the ACL table, with the indexes that it had when it was saved."""
+
+    row: AclPut
+    create_index: int = 1
+    modify_index: int = 1
+
+
+class ArchivedAcls(NamedTuple):
+    """The ACLs of an archive."""
+
+    records: tuple[AclRecord, ...]
+    """Policies and roles come before the tokens and binding rules that refer to them."""
+    omissions: tuple[Omission, ...]
+    """The ACL records that kvnode cannot use. They matter only if the restore takes the ACLs."""
+    warnings: tuple[str, ...]
+    """Messages about policies that are restored although they contain mistakes."""
+
+
+class AclReader:
+    """Collects the ACLs of an archive."""
+
+    def __init__(self) -> None:
+        self._omissions = Omissions()
+        self._warnings: list[str] = []
+        self._records: dict[tuple[str, str], AclRecord] = {}
+        self._rules: list[BindingRule] = []
+
+    def add_index(self, fields: Fields) -> None:
+        """Read a table index, which may record that the one ACL bootstrap has been used."""
+        if raw_bytes(fields, b"Key") == _BOOTSTRAPPED and (index := number(fields, b"Value")):
+            self._records[BOOTSTRAP] = AclRecord(AclPut(*BOOTSTRAP, b""), index, index)
+
+    def add(self, kind: int, fields: Fields) -> None:
+        """Read a record of one of the ``KINDS``.
+
+        Raises:
+            BadArchive: The record is malformed or occurs twice.
+        """
+        rows: list[AclPut] = []
+        match kind:
+            case records.ACL_TOKEN:
+                rows = self._token(fields)
+            case records.ACL_POLICY:
+                rows = self._policy(fields)
+            case records.ACL_ROLE:
+                rows = self._role(fields)
+            case records.ACL_AUTH_METHOD:
+                rows = self._auth_method(fields)
+            case _:
+                self._rules.append(_binding_rule(fields))
+        self._store(rows, *read_indexes(fields))
+
+    def _store(self, rows: list[AclPut], create_index: int, modify_index: int) -> None:
+        try:
+            check_command(AclWrite(0, tuple(rows)))
+        except BadRequest as error:
+            raise BadArchive(f"the ACL record {rows[0].row_id[:60]!r} has an invalid ID") from error
+        for row in rows:
+            if (row.kind, row.row_id) in self._records:
+                raise BadArchive(f"the {row.kind} of {rows[0].row_id[:60]!r} occurs twice")
+            self._records[row.kind, row.row_id] = AclRecord(row, create_index, modify_index)
+
+    def finish(self) -> ArchivedAcls:
+        """Return everything that was read."""
+        for rule in self._rules:
+            if reason := self._problem_of(rule):
+                self._omissions.add("binding rule", reason, f"{rule.method}/{rule.row_id}")
+            else:
+                self._store([put(rule)], rule.create_index, rule.modify_index)
+        first = (ROW_KINDS[Policy], ROW_KINDS[Role])
+        ordered = sorted(self._records.values(), key=lambda one: one.row.kind not in first)
+        return ArchivedAcls(tuple(ordered), self._omissions.all(), tuple(self._warnings))
+
+    def _problem_of(self, rule: BindingRule) -> str:
+        if (ROW_KINDS[AuthMethod], rule.method) not in self._records:
+            return "its auth method was not restored"
+        if rule.bind_type not in BIND_TYPES:
+            return "kvnode does not support its BindType"
+        if rule.bind_type == "templated-policy" and rule.bind_name not in TEMPLATES:
+            return "kvnode does not have its templated policy"
+        return ""
+
+    def _token(self, fields: Fields) -> list[AclPut]:
+        secret, accessor = text(fields, b"SecretID"), text(fields, b"AccessorID")
+        known = text(records.extra(fields), b"Secret")
+        if known and not _is_hash(known):
+            raise BadArchive("the hash of a token's secret is not readable")
+        description = exact_text(fields, b"Description")
+        if not accessor or not secret or text(fields, b"Rules"):
+            reason = "it is a legacy token from before Consul 1.4"
+            self._omissions.add("token", reason, accessor or description)
+            return []
+        token = Token(
+            accessor,
+            known or hashed(secret),
+            description,
+            self._grants(fields, accessor),
+            tuple(text(link, b"ID") for link in _maps(fields, b"Roles")),
+            fields.get(b"Local") is True,
+            _read_time(fields, b"CreateTime"),
+            _read_time(fields, b"ExpirationTime"),
+            text(fields, b"AuthMethod"),
+        )
+        return token_rows(token)
+
+    def _policy(self, fields: Fields) -> list[AclPut]:
+        """Return the row of a policy with its text unchanged. Dropping a policy could drop a deny."""
+        policy_id, name = text(fields, b"ID"), text(fields, b"Name")
+        if policy_id == MANAGEMENT_ID:
+            return []  # it is built in
+        rules = exact_text(fields, b"Rules")
+        try:
+            problems = parse_stored_rules(rules).problems
+        except ValueError:
+            reason = "its rules cannot be parsed, so its tokens are rejected until it is corrected"
+            self._omissions.add("policy", reason, name)
+        else:
+            if problems and len(self._warnings) < _WARNINGS_MAX:
+                self._warnings.append(
+                    f"the policy {name[:60]!r} was restored with a mistake: {problems[0][:200]!r}"
+                )
+        description, datacenters = exact_text(fields, b"Description"), texts(fields, b"Datacenters")
+        return [put(Policy(policy_id, name, description, rules, datacenters))]
+
+    def _role(self, fields: Fields) -> list[AclPut]:
+        name, description = text(fields, b"Name"), exact_text(fields, b"Description")
+        return [put(Role(text(fields, b"ID"), name, description, self._grants(fields, name)))]
+
+    def _grants(self, fields: Fields, owner: str) -> Grants:
+        grants = _read_grants(fields)
+        for template, *_ in grants.templates:
+            if template not in TEMPLATES:
+                reason = "kvnode does not have it, so it grants nothing"
+                self._omissions.add("templated policy", reason, f"{template} of {owner}")
+        return grants
+
+    def _auth_method(self, fields: Fields) -> list[AclPut]:
+        name, kind = text(fields, b"Name"), text(fields, b"Type")
+        if kind not in ("jwt", "kubernetes"):
+            self._omissions.add("auth method", "kvnode supports only jwt and kubernetes", name)
+            return []
+        config = fields.get(b"Config") or {}
+        if not isinstance(config, dict):
+            raise BadArchive("the configuration of an auth method is not a map")
+        method = AuthMethod(
+            name,
+            kind,
+            exact_text(fields, b"Description"),
+            number(fields, b"MaxTokenTTL", -INT64_MAX),
+            text(fields, b"TokenLocality"),
+            exact_json(fields, config),
+            display_name=exact_text(fields, b"DisplayName"),
+        )
+        return [put(method)]
+
+
+def _binding_rule(fields: Fields) -> BindingRule:
+    create_index, modify_index = read_indexes(fields)
+    return BindingRule(
+        text(fields, b"ID"),
+        text(fields, b"AuthMethod"),
+        text(fields, b"BindType"),
+        exact_text(fields, b"BindName"),
+        exact_text(fields, b"Selector"),
+        exact_text(fields, b"Description"),
+        _variable(fields, b"BindVars"),
+        create_index=create_index,
+        modify_index=modify_index,
+    )
+
+
+def _variable(fields: Fields, name: bytes) -> str:
+    """Return the name that a templated policy is for."""
+    variables = fields.get(name) or {}
+    if not isinstance(variables, dict):
+        raise BadArchive(f"{name.decode()} of an access rule is not readable")
+    return text(variables, b"Name") or text(variables, b"name")
+
+
+def _maps(fields: Fields, name: bytes) -> list[Fields]:
+    found = several(fields, name)
+    if not all(isinstance(item, dict) for item in found):
+        raise BadArchive(f"{name.decode()} of an access rule is not readable")
+    return found
+
+
+def _read_grants(fields: Fields) -> Grants:
+    return Grants(
+        tuple(text(link, b"ID") for link in _maps(fields, b"Policies")),
+        tuple(
+            (text(each, b"ServiceName"), *texts(each, b"Datacenters"))
+            for each in _maps(fields, b"ServiceIdentities")
+        ),
+        tuple(
+            (text(each, b"NodeName"), text(each, b"Datacenter"))
+            for each in _maps(fields, b"NodeIdentities")
+        ),
+        tuple(
+            (
+                text(each, b"TemplateName"),
+                _variable(each, b"TemplateVariables"),
+                *texts(each, b"Datacenters"),
+            )
+            for each in _maps(fields, b"TemplatedPolicies")
+        ),
+    )
+
+
+def _read_time(fields: Fields, name: bytes) -> str:
+    """Return a time as it is stored; empty: none. What cannot be read is no time that never comes."""
+    packed = raw_bytes(fields, name)
+    try:
+        if not packed:
+            return ""
+        _, seconds, nanoseconds, _ = _TIME.unpack_from(packed)
+        at = _YEAR_1 + timedelta(seconds=seconds, microseconds=nanoseconds // 1000)
+    except (StructError, OverflowError) as error:
+        raise BadArchive(f"{name.decode()} of a token is not readable") from error
+    return at.isoformat().replace("+00:00", "Z") if seconds else ""

@@ -1,0 +1,388 @@
+"""Nodes, services and checks in an archive, as Consul's records.
+
+An archive has three kinds of nodes:
+
+- An *external* node was registered through the catalog API and has no agent. It is restored with its services
+  and checks.
+- A *member* of a kvnode cluster is marked as such. ``kvnode.backup.catalog`` decides whether its services are
+  restored. The leader registers its node, its ``consul`` service and its ``serfHealth`` check.
+- A Consul agent has a ``serfHealth`` check and no mark. Nothing would maintain its services in kvnode, so
+  they are skipped and reported.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from kvnode.backup.archive.omissions import Omissions
+from kvnode.backup.archive.state import (
+    EXTRA,
+    REGISTER,
+    Fields,
+    extra,
+    indexes,
+    number,
+    read_indexes,
+    several,
+    text,
+    texts,
+    write_record,
+)
+from kvnode.errors import BadArchive, BadRequest
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.base import check_command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import (
+    MEMBER_CHECK,
+    MEMBER_SERVICE,
+    Check,
+    CheckDefinition,
+    Node,
+    Pairs,
+    Service,
+    fold,
+)
+from kvnode.store.encoding.validation import INT64_MAX
+from kvnode.store.view import View
+
+_MEMBER: Final = {EXTRA: {b"Member": True}}
+"""Marks all that is on a member of a kvnode cluster."""
+_OF_AGENT: Final = "it belongs to a Consul agent; register it again through a kvnode agent"
+_is_consul_meta_key: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}").fullmatch
+_CONSUL_META_VALUE_BYTES: Final = 512
+_CONSUL_META_PAIRS: Final = 64
+_UNSUPPORTED_CHECKS: Final = (b"GRPC", b"UDP", b"H2PING", b"OSService", b"ScriptArgs")
+"""Fields of a check definition that kvnode does not store."""
+
+
+# --- out -----------------------------------------------------------------------------------
+
+
+def registry_records(view: View, datacenter: str) -> Iterator[bytes]:
+    """Yield a record for each node, service and check."""
+    registry = Registry(view)
+    for node in registry.nodes():
+        head: Fields = {
+            b"ID": node.node_id,
+            b"Node": node.name,
+            b"Datacenter": datacenter,
+            b"Address": node.address,
+            b"TaggedAddresses": dict(node.tagged_addresses) or None,
+            b"NodeMeta": dict(node.meta) or None,
+            **indexes(node),
+            **(_MEMBER if registry.check(node.name, MEMBER_CHECK) is not None else {}),
+        }
+        yield write_record(REGISTER, head)
+        for service in list(registry.services(node.name)):
+            yield write_record(REGISTER, {**head, b"Service": _service_fields(service)})
+        for check in list(registry.checks(node.name)):
+            yield write_record(REGISTER, {**head, b"Check": _check_fields(check)})
+
+
+def _service_fields(service: Service) -> Fields:
+    addresses = {
+        name: {b"Address": address, b"Port": port}
+        for name, address, port in service.tagged_addresses
+    }
+    passing, warning = service.weights
+    return {
+        b"ID": service.service_id,
+        b"Service": service.name,
+        b"Tags": list(service.tags) or None,
+        b"Address": service.address,
+        b"TaggedAddresses": addresses or None,
+        **_service_meta(service.meta),
+        b"Port": service.port,
+        b"Weights": {b"Passing": passing, b"Warning": warning},
+        b"EnableTagOverride": service.enable_tag_override,
+        **indexes(service),
+    }
+
+
+def _service_meta(meta: Pairs) -> Fields:
+    """Return the fields for the metadata of a service.
+
+    Consul panics during a restore if a pair breaks its rules. Such pairs go only into kvnode's own field.
+    """
+    valid = [
+        (key, value)
+        for key, value in meta
+        if _is_consul_meta_key(key) and len(value.encode()) <= _CONSUL_META_VALUE_BYTES
+    ][:_CONSUL_META_PAIRS]
+    own = {} if len(valid) == len(meta) else {EXTRA: {b"Meta": dict(meta)}}
+    return {b"Meta": dict(valid) or None, **own}
+
+
+def _check_fields(check: Check) -> Fields:
+    definition = check.definition
+    return {
+        b"Node": check.node,
+        b"CheckID": check.check_id,
+        b"Name": check.name,
+        b"Status": check.status,
+        b"Notes": check.notes,
+        b"Output": check.output,
+        b"ServiceID": check.service_id,
+        b"ServiceName": check.service_name,
+        b"ServiceTags": list(check.service_tags) or None,
+        b"Type": check.type,
+        b"Definition": {
+            b"HTTP": definition.http,
+            b"Method": definition.method,
+            b"Header": {name: list(values) for name, values in definition.header} or None,
+            b"Body": definition.body,
+            b"TLSSkipVerify": definition.tls_skip_verify,
+            b"TCP": definition.tcp,
+            b"Interval": definition.interval_ns,
+            b"Timeout": definition.timeout_ns,
+            b"DeregisterCriticalServiceAfter": definition.deregister_ns,
+            b"TTL": definition.ttl_ns,
+            b"DisableRedirects": definition.disable_redirects,
+            b"TLSServerName": definition.tls_server_name,
+            b"TCPUseTLS": definition.tcp_use_tls,
+            b"SuccessBeforePassing": definition.success_before_passing,
+            b"FailuresBeforeWarning": definition.failures_before_warning,
+            b"FailuresBeforeCritical": definition.failures_before_critical,
+        },
+        **({EXTRA: {b"Local": True}} if check.is_local else {}),
+        **indexes(check),
+    }
+
+
+# --- in ------------------------------------------------------------------------------------
+
+
+class ArchivedNode(NamedTuple):
+    """A node of an archive with its services and checks. Every check has its service."""
+
+    node: Node
+    is_member: bool
+    services: tuple[Service, ...]
+    checks: tuple[Check, ...]
+
+
+@dataclass
+class _Collected:
+    """The records of one node that were read so far."""
+
+    node: Node
+    is_marked: bool
+    services: dict[bytes, Service] = field(default_factory=dict)
+    checks: dict[bytes, Check] = field(default_factory=dict)
+
+
+class CatalogReader:
+    """Collects the catalog of an archive."""
+
+    def __init__(self, omissions: Omissions) -> None:
+        """Report the records that cannot be restored to ``omissions``."""
+        self._omissions = omissions
+        self._nodes: dict[bytes, _Collected] = {}
+        self._agents: set[bytes] = set()
+        self._weights: Counter[bytes] = Counter()
+        self.weight = 0
+        """The estimated memory of the collected records, in bytes."""
+        self.is_from_kvnode = False
+        """Whether kvnode wrote the archive. Its members are in the first records."""
+
+    def add(self, fields: Fields, weight: int) -> None:
+        """Read a record that takes about ``weight`` bytes of memory.
+
+        Raises:
+            BadArchive: The record is malformed.
+        """
+        name = text(fields, b"Node")
+        service, check = _part(fields, b"Service"), _part(fields, b"Check")
+        if text(fields, b"PeerName"):
+            self._omit(name, service, check, "it was imported from a cluster peer")
+            return
+        if text(service, b"Kind") or text(service, b"SocketPath"):
+            self._omit(name, service, check, "kvnode has no service mesh and no Unix sockets")
+            return
+        key = fold(name)
+        is_marked = b"Member" in extra(fields)
+        self.is_from_kvnode |= is_marked
+        if not is_marked and text(check, b"CheckID") == MEMBER_CHECK:
+            self._agents.add(key)
+            self.weight -= self._weights.pop(key, 0)
+            if (known := self._nodes.pop(key, None)) is not None:
+                for records in (known.services, known.checks):
+                    for one in records.values():
+                        omit_record(self._omissions, one, _OF_AGENT)
+        if key in self._agents:
+            if service or check:
+                self._omit(name, service, check, _OF_AGENT)
+            return
+        self._weights[key] += weight
+        self.weight += weight
+        if key not in self._nodes:
+            self._nodes[key] = _Collected(_node(fields, name), is_marked)
+        self._collect(self._nodes[key], name, service, check)
+
+    def _collect(self, found: _Collected, name: str, service: Fields, check: Fields) -> None:
+        command = Register(
+            name,
+            found.node,
+            _service(service, name) if service else None,
+            (_check(check, text(check, b"Node") or name),) if check else (),
+        )
+        try:
+            check_command(command)
+        except BadRequest as error:
+            raise BadArchive(f"the registration of {name[:60]!r} is malformed") from error
+        if (one := command.service) is not None:
+            found.services[fold(one.service_id)] = one
+            if len(several(service, b"Ports")) > (0 if service.get(b"Port") else 1):
+                reason = "a service has one port in kvnode, so only the default port was restored"
+                self._omissions.add("port list", reason, f"{name}/{one.service_id}")
+        for each in command.checks:
+            if fold(each.node) != fold(name):
+                raise BadArchive(f"a check of {name[:60]!r} names another node")
+            found.checks[fold(each.check_id)] = each
+            if any(map(_part(check, b"Definition").get, _UNSUPPORTED_CHECKS)):
+                reason = "kvnode stores only HTTP, TCP and TTL definitions"
+                self._omissions.add("check definition", reason, f"{name}/{each.check_id}")
+
+    def _omit(self, node: str, service: Fields, check: Fields, reason: str) -> None:
+        if service:
+            omit_record(self._omissions, Service(node, text(service, b"ID"), ""), reason)
+        elif check:
+            omit_record(self._omissions, Check(node, text(check, b"CheckID"), ""), reason)
+        else:
+            self._omissions.add("node", reason, node)
+
+    def finish(self) -> tuple[ArchivedNode, ...]:
+        """Return the external nodes and the members."""
+        return tuple(map(self._finished, self._nodes.values()))
+
+    def _finished(self, found: _Collected) -> ArchivedNode:
+        # Earlier releases also marked an external node to which a client had added a serfHealth check.
+        health = found.checks.get(fold(MEMBER_CHECK))
+        is_member = found.is_marked and (health is None or health.is_local)
+        if is_member:
+            found.services.pop(fold(MEMBER_SERVICE), None)
+            found.checks.pop(fold(MEMBER_CHECK), None)
+        checks = []
+        for check in found.checks.values():
+            if check.service_id and fold(check.service_id) not in found.services:
+                omit_record(self._omissions, check, "its service was not restored")
+            else:
+                checks.append(_with_service_name(check, found.services))
+        return ArchivedNode(found.node, is_member, tuple(found.services.values()), tuple(checks))
+
+
+def omit_record(omissions: Omissions, record: Service | Check, reason: str) -> None:
+    """Report a service or a check, unless it is one that every cluster creates for its own members."""
+    if isinstance(record, Service):
+        if record.service_id != MEMBER_SERVICE:
+            omissions.add("service", reason, f"{record.node}/{record.service_id}")
+    elif record.check_id != MEMBER_CHECK:
+        omissions.add("check", reason, f"{record.node}/{record.check_id}")
+
+
+def _with_service_name(check: Check, services: dict[bytes, Service]) -> Check:
+    """Fill in the name and the tags of the check's service, if the archive does not state them."""
+    if check.service_name or not check.service_id:
+        return check
+    service = services[fold(check.service_id)]
+    return check._replace(service_name=service.name, service_tags=service.tags)
+
+
+def _node(fields: Fields, name: str) -> Node:
+    return Node(
+        text(fields, b"ID"),
+        name,
+        text(fields, b"Address"),
+        _pairs(fields, b"TaggedAddresses"),
+        _pairs(fields, b"NodeMeta"),
+        *read_indexes(fields),
+    )
+
+
+def _default_port(fields: Fields) -> int:
+    """Return the default port of a service that has a list of ``Ports``; 0 if it has none."""
+    ports = [_part({b"Ports": port}, b"Ports") for port in several(fields, b"Ports")]
+    defaults = [port for port in ports if port.get(b"Default") is True] or ports
+    return _signed(defaults[0], b"Port") if defaults else 0
+
+
+def _service(fields: Fields, node: str) -> Service:
+    weights = _part(fields, b"Weights")
+    addresses = _part(fields, b"TaggedAddresses")
+    tagged = [(_text(name), _part(addresses, name)) for name in addresses]
+    return Service(
+        node,
+        text(fields, b"ID"),
+        text(fields, b"Service"),
+        texts(fields, b"Tags"),
+        text(fields, b"Address"),
+        tuple(sorted((name, text(at, b"Address"), _signed(at, b"Port")) for name, at in tagged)),
+        _pairs(extra(fields), b"Meta") or _pairs(fields, b"Meta"),
+        _signed(fields, b"Port") or _default_port(fields),
+        (_signed(weights, b"Passing"), _signed(weights, b"Warning")) if weights else (1, 1),
+        fields.get(b"EnableTagOverride") is True,
+        *read_indexes(fields),
+    )
+
+
+def _check(fields: Fields, node: str) -> Check:
+    create_index, modify_index = read_indexes(fields)
+    definition = _part(fields, b"Definition")
+    headers = _part(definition, b"Header")
+    return Check(
+        node,
+        text(fields, b"CheckID"),
+        text(fields, b"Name"),
+        text(fields, b"Status"),
+        text(fields, b"Notes"),
+        text(fields, b"Output"),
+        text(fields, b"ServiceID"),
+        text(fields, b"ServiceName"),
+        texts(fields, b"ServiceTags"),
+        type=text(fields, b"Type"),
+        definition=CheckDefinition(
+            text(definition, b"HTTP"),
+            text(definition, b"Method"),
+            tuple(sorted((_text(name), texts(headers, name)) for name in headers)),
+            text(definition, b"Body"),
+            definition.get(b"TLSSkipVerify") is True,
+            text(definition, b"TCP"),
+            number(definition, b"Interval", 0, INT64_MAX),
+            number(definition, b"Timeout", 0, INT64_MAX),
+            number(definition, b"DeregisterCriticalServiceAfter", 0, INT64_MAX),
+            number(definition, b"TTL", 0, INT64_MAX),
+            definition.get(b"DisableRedirects") is True,
+            text(definition, b"TLSServerName"),
+            definition.get(b"TCPUseTLS") is True,
+            number(definition, b"SuccessBeforePassing", 0, INT64_MAX),
+            number(definition, b"FailuresBeforeWarning", 0, INT64_MAX),
+            number(definition, b"FailuresBeforeCritical", 0, INT64_MAX),
+        ),
+        is_local=b"Local" in extra(fields),
+        create_index=create_index,
+        modify_index=modify_index,
+    )
+
+
+def _signed(fields: Fields, name: bytes) -> int:
+    return number(fields, name, -INT64_MAX, INT64_MAX)
+
+
+def _part(fields: Fields, name: Any) -> Fields:
+    found = fields.get(name) or {}
+    if not isinstance(found, dict) or any(type(member) is not bytes for member in found):
+        raise BadArchive(f"{name!r:.60} of a registration is no map")
+    return found
+
+
+def _text(name: Any) -> str:
+    return text({b"name": name}, b"name")
+
+
+def _pairs(fields: Fields, name: bytes) -> Pairs:
+    found = _part(fields, name)
+    return tuple(sorted((_text(key), text(found, key)) for key in found))

@@ -1,0 +1,396 @@
+"""Turns ``state.bin`` into the pieces of a restore.
+
+The file is read twice. The first pass validates every record and keeps everything except the keys in memory.
+The second pass encodes the keys. So nothing is restored from an archive that is corrupt near its end, and the
+keys are never all in memory. Consul and kvnode write keys in order; otherwise their names and positions are
+collected and sorted.
+
+The limits of the HTTP API do not apply here, because every record that any release stored must be restored.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from typing import IO, Any, Final, NamedTuple
+
+import msgpack
+
+from kvnode.backup.archive import acls as access
+from kvnode.backup.archive import state as records
+from kvnode.backup.archive.catalog import ArchivedNode, CatalogReader
+from kvnode.backup.archive.omissions import Omission, Omissions
+from kvnode.backup.archive.queries import QueryReader
+from kvnode.backup.archive.state import (
+    Fields,
+    Reader,
+    Record,
+    number,
+    raw_bytes,
+    read_indexes,
+    several,
+    text,
+    texts,
+)
+from kvnode.catalog.prepared_queries import Query
+from kvnode.errors import BadArchive, BadRequest
+from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.limits import ARCHIVE_INDEX, ARCHIVE_MEMORY, LimitError
+from kvnode.store.commands.base import check_command
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.records import (
+    DELAYS,
+    DELETE,
+    KV,
+    LOCK_DELAY_MAX_NS,
+    RELEASE,
+    SESSIONS,
+    Session,
+    encode_delay,
+    encode_key,
+    encode_session,
+)
+from kvnode.store.encoding.validation import INT64_MAX, is_name
+from kvnode.store.snapshot import Row, encode_rows
+
+PIECE_BYTES: Final = 512 << 10
+"""A piece is closed before it is longer; one large value can make it larger."""
+KEY_BYTES_MAX: Final = 64 << 10
+VALUE_BYTES_MAX: Final = 8 << 20
+"""The largest that the settings allow: a piece is one log entry, and has to fit into a frame."""
+_RECORD_OVERHEAD: Final = 1024
+"""The memory that a decoded record takes in addition to its size in the archive, in bytes."""
+UNSORTED_KEYS_MAX: Final = 1_000_000
+"""Bound on the names held in memory where keys are not sorted; Consul and kvnode write them sorted."""
+_WANTED: Final = access.KINDS | {
+    records.REGISTER,
+    records.SESSION,
+    records.KV,
+    records.PREPARED_QUERY,
+    records.TABLE_INDEX,
+}
+_INTERNAL: Final = frozenset({6, 9, 13, 14, 15, 29, 30, 31, 32, 33, 34})
+"""Record types that Consul creates for its own operation (see ``state.NAMES``). They hold no user data."""
+_DAY_NS: Final = 86_400 * 10**9
+_BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
+
+
+class Loaded(NamedTuple):
+    """The content of a valid archive."""
+
+    pieces: Callable[..., Iterator[bytes]]
+    """``pieces(newest, name=b"", value=b"", before=())`` yields the pieces of sessions, lock-delays and keys,
+    and reads the file while it does. Key indexes above ``newest`` are lowered to it. ``name`` and ``value``
+    add one key. The rows in ``before`` come first."""
+    keys: int
+    all_sessions: tuple[Session, ...]
+    highest_index: int
+    """The highest index in the header or in any record."""
+    skipped: Mapping[str, int]
+    """The number of records of each type that kvnode does not have, by Consul's name for the type."""
+    omissions: tuple[Omission, ...]
+    """The user data that no restore of this archive can include; ``acls`` has its own list."""
+    released: int
+    """The number of keys whose lock is released because their session is not in the archive."""
+    acls: access.ArchivedAcls
+    catalog: tuple[ArchivedNode, ...]
+    queries: tuple[Query, ...]
+
+    @property
+    def sessions(self) -> int:
+        """The number of sessions."""
+        return len(self.all_sessions)
+
+
+def load(state: IO[bytes], index: int = 0) -> Loaded:
+    """Validate ``state.bin`` and prepare its restore.
+
+    Args:
+        state: ``state.bin`` at its beginning. It must stay open until the last piece has been read.
+        index: The index in ``meta.json``.
+
+    Raises:
+        BadArchive: It is corrupt, contradicts itself or exceeds a limit.
+    """
+    try:
+        return _load(state, index)
+    except LimitError as error:
+        raise BadArchive(f"the archive cannot be restored: {error}") from error
+
+
+def _load(state: IO[bytes], index: int) -> Loaded:
+    check = _Check()
+    reader = Reader(state, _WANTED)
+    check.header(reader.header)
+    for record in reader.records():
+        check.record(record)
+    places = _sorted_places(state) if check.out_of_order else None
+    acls, catalog, queries = check.acls.finish(), check.catalog.finish(), check.queries.finish()
+    sessions = tuple(check.sessions.values())
+    indexed: list[Any] = [*sessions, *acls.records, *queries]
+    for node in catalog:
+        indexed += (node.node, *node.services, *node.checks)
+    highest = max(1, index, check.highest_index, *(one.modify_index for one in indexed))
+    ARCHIVE_INDEX.check(highest)
+    return Loaded(
+        partial(_pieces, state, check, places),
+        check.keys,
+        sessions,
+        highest,
+        {_name(kind): count for kind, count in sorted(check.skipped.items())},
+        check.omissions.all(),
+        check.unheld(),
+        acls,
+        catalog,
+        queries,
+    )
+
+
+def _name(kind: int) -> str:
+    return records.NAMES.get(kind, f"type {kind}")
+
+
+class _Check:
+    """The first pass."""
+
+    def __init__(self) -> None:
+        self.sessions: dict[str, Session] = {}
+        self.delays: dict[bytes, int] = {}
+        self.skipped: Counter[int] = Counter()
+        self.omissions = Omissions()
+        self.acls = access.AclReader()
+        self.catalog = CatalogReader(self.omissions)
+        self.queries = QueryReader(self.omissions)
+        self.highest_index = 0
+        self.keys = 0
+        self.out_of_order = False
+        self._weight = 0
+        """The estimated memory of sessions, ACLs and queries, in bytes."""
+        self._last = b""
+        self._holders: Counter[str] = Counter()
+
+    def header(self, fields: Fields) -> None:
+        self.highest_index = number(fields, b"LastIndex")
+        for pair in several(records.extra(fields), b"LockDelays"):
+            if not isinstance(pair, list) or len(pair) != 2:
+                raise BadArchive("the lock-delays of the archive are not readable")
+            key, delay_ns = pair
+            if type(key) is not bytes or type(delay_ns) is not int or len(key) > KEY_BYTES_MAX:
+                raise BadArchive("the lock-delays of the archive are not readable")
+            if delay_ns > 0:
+                self.delays[key] = min(delay_ns, LOCK_DELAY_MAX_NS)
+
+    def record(self, record: Record) -> None:
+        kind, fields, _, size = record
+        if fields is None:
+            self._skip(kind)
+        elif kind == records.KV:
+            self._key(fields)
+        elif kind == records.TABLE_INDEX:
+            self.acls.add_index(fields)
+        else:
+            self._hold(kind, fields, size + _RECORD_OVERHEAD)
+
+    def _skip(self, kind: int) -> None:
+        if kind == records.TOMBSTONE:
+            return  # the index of every read is at least that of the restore
+        self.skipped[kind] += 1
+        if kind not in _INTERNAL:
+            self.omissions.add(_name(kind), "kvnode does not have this feature of Consul")
+
+    def _hold(self, kind: int, fields: Fields, weight: int) -> None:
+        """Read a record that stays in memory."""
+        ARCHIVE_MEMORY.check(self._weight + self.catalog.weight + weight)
+        if kind == records.REGISTER:
+            self.catalog.add(fields, weight)
+            return
+        self._weight += weight
+        if kind == records.SESSION:
+            self._add_session(fields)
+        elif kind == records.PREPARED_QUERY:
+            self.queries.add(fields, is_from_kvnode=self.catalog.is_from_kvnode)
+        else:
+            self.acls.add(kind, fields)
+
+    def _add_session(self, fields: Fields) -> None:
+        session = _session(fields)
+        if session.session_id in self.sessions:
+            raise BadArchive(f"the session {session.session_id} is there twice")
+        self.sessions[session.session_id] = session
+
+    def _key(self, fields: Fields) -> None:
+        key, _ = _row(fields, None, 1)
+        self.highest_index = max(self.highest_index, number(fields, b"ModifyIndex"))
+        holder = text(fields, b"Session")
+        if holder:
+            self._holders[holder] += 1
+        if self.keys and key <= self._last:
+            if key == self._last:
+                raise BadArchive(f"the key {key[1:60]!r} is there twice")
+            self.out_of_order = True
+        if self.out_of_order and self.keys >= UNSORTED_KEYS_MAX:
+            raise BadArchive(f"more than {UNSORTED_KEYS_MAX} keys are not in order")
+        self._last = key
+        self.keys += 1
+
+    def unheld(self) -> int:
+        """Count the keys that are locked by a session that is not in the archive."""
+        return sum(n for holder, n in self._holders.items() if holder not in self.sessions)
+
+
+def _session(fields: Fields) -> Session:
+    session_id = text(fields, b"ID")
+    behavior = _BEHAVIORS.get(text(fields, b"Behavior"))
+    if behavior is None:
+        raise BadArchive(f"the session {session_id[:60]!r} has an unknown behavior")
+    ttl = text(fields, b"TTL")
+    try:
+        ttl_ns = min(max(parse_duration_ns(ttl), 0), _DAY_NS) if ttl else 0
+    except ValueError as error:
+        raise BadArchive(f"the session {session_id[:60]!r} has a bad TTL: {error}") from error
+    # Before 1.7 there was one list of checks.
+    checks = texts(fields, b"NodeChecks") or texts(fields, b"Checks")
+    session = Session(
+        session_id,
+        text(fields, b"Name"),
+        text(fields, b"Node"),
+        number(fields, b"LockDelay", -INT64_MAX, INT64_MAX),
+        behavior,
+        ttl,
+        ttl_ns,
+        checks,
+        tuple(map(_service_check, several(fields, b"ServiceChecks"))),
+        *read_indexes(fields),
+    )
+    names = (session.node, *checks, *(name for name, _ in session.service_checks))
+    try:
+        check_command(SessionCreate(*session[:9]))
+    except BadRequest as error:
+        raise BadArchive(f"the session {session_id[:60]!r} is not sound") from error
+    if not all(map(is_name, names)):
+        raise BadArchive(f"the session {session_id[:60]!r} names what can have no such name")
+    return session
+
+
+def _service_check(value: object) -> tuple[str, str]:
+    if not isinstance(value, dict):
+        raise BadArchive("a service check of a session is no map")
+    return text(value, b"ID"), text(value, b"Namespace")
+
+
+def _row(fields: Fields, sessions: Mapping[str, Session] | None, newest: int) -> Row:
+    """Encode a key's row; without ``sessions`` only check the key.
+
+    Raises:
+        BadArchive: It is not a possible key.
+    """
+    key, value = raw_bytes(fields, b"Key"), raw_bytes(fields, b"Value")
+    if len(key) > KEY_BYTES_MAX:
+        raise BadArchive(f"the key {key[:60]!r}… has {len(key)} bytes, at most {KEY_BYTES_MAX}")
+    if len(value) > VALUE_BYTES_MAX:
+        raise BadArchive(
+            f"the value of {key[:60]!r} has {len(value)} bytes, at most {VALUE_BYTES_MAX}"
+        )
+    flags, lock_index = number(fields, b"Flags"), number(fields, b"LockIndex")
+    modify = min(max(1, number(fields, b"ModifyIndex")), newest)
+    create = min(max(1, number(fields, b"CreateIndex")), modify)
+    holder = text(fields, b"Session")
+    ttl_ns = number(records.extra(fields), b"TTL", 0, INT64_MAX)
+    raw = KV + key
+    if sessions is None:
+        return raw, b""
+    if holder not in sessions:
+        holder = ""
+    ttl = (1, ttl_ns) if ttl_ns else None
+    return raw, encode_key(
+        raw, value, flags, create, modify, lock_index, holder.encode("ascii"), ttl
+    )
+
+
+# --- the second pass -------------------------------------------------------------------------
+
+
+def _pieces(
+    state: IO[bytes],
+    check: _Check,
+    places: list[tuple[bytes, int, int]] | None,
+    newest: int,
+    name: bytes = b"",
+    value: bytes = b"",
+    before: Iterable[Row] = (),
+) -> Iterator[bytes]:
+    rows: list[Row] = []
+    size = 0
+    keys = _keys(state, check.sessions, places, newest)
+    if name:
+        fields = {b"Key": name, b"Value": value, b"CreateIndex": newest, b"ModifyIndex": newest}
+        keys = _with_key(keys, _row(fields, {}, newest))
+    for row in itertools.chain(before, _sessions(check), _delays(check), keys):
+        length = len(row[0]) + len(row[1])
+        if rows and size + length > PIECE_BYTES:
+            yield encode_rows(rows)
+            rows, size = [], 0
+        rows.append(row)
+        size += length
+    yield encode_rows(rows)
+
+
+def _sessions(check: _Check) -> Iterator[Row]:
+    for session_id, session in sorted(check.sessions.items()):
+        raw = SESSIONS + session_id.encode("ascii")
+        yield raw, encode_session(raw, session)
+
+
+def _delays(check: _Check) -> Iterator[Row]:
+    for key, delay_ns in sorted(check.delays.items()):
+        raw = DELAYS + key
+        yield raw, encode_delay(raw, 1, delay_ns)
+
+
+def _keys(
+    state: IO[bytes],
+    sessions: Mapping[str, Session],
+    places: list[tuple[bytes, int, int]] | None,
+    newest: int,
+) -> Iterator[Row]:
+    if places is not None:
+        for _, at, size in places:
+            state.seek(at)
+            data = state.read(size)
+            fields = msgpack.unpackb(data[1:], raw=True, strict_map_key=False)
+            yield _row(fields, sessions, newest)
+        return
+    state.seek(0)
+    for record in Reader(state, frozenset({records.KV})).records():
+        if record.fields is not None:
+            yield _row(record.fields, sessions, newest)
+
+
+def _with_key(keys: Iterator[Row], new: Row) -> Iterator[Row]:
+    """Add a key at its place; one of the same name is left out."""
+    is_due = True
+    for row in keys:
+        if is_due and row[0] >= new[0]:
+            is_due = False
+            yield new
+        if row[0] != new[0]:
+            yield row
+    if is_due:
+        yield new
+
+
+def _sorted_places(state: IO[bytes]) -> list[tuple[bytes, int, int]]:
+    """Return name, place and length of every key's record, by name."""
+    state.seek(0)
+    found = [
+        (raw_bytes(record.fields, b"Key"), record.at, record.size)
+        for record in Reader(state, frozenset({records.KV})).records()
+        if record.fields is not None
+    ]
+    found.sort()
+    for one, other in itertools.pairwise(found):
+        if one[0] == other[0]:
+            raise BadArchive(f"the key {one[0][:60]!r} is there twice")
+    return found

@@ -1,0 +1,134 @@
+"""Encodes the content of a store as ``state.bin``."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Final
+
+from kvnode.backup.archive.acls import access_records
+from kvnode.backup.archive.catalog import registry_records
+from kvnode.backup.archive.state import (
+    EXTRA,
+    KV,
+    PREPARED_QUERY,
+    SESSION,
+    TABLE_INDEX,
+    TOMBSTONE,
+    Fields,
+    pack,
+    write_record,
+)
+from kvnode.catalog.prepared_queries import find_all, is_alive
+from kvnode.store.encoding.records import (
+    DELAYS,
+    DELETE,
+    SESSIONS,
+    TOMBSTONES,
+    TREE_TOMBSTONES,
+    KVPair,
+    decode_delay,
+    decode_key,
+    decode_session,
+    decode_tombstone,
+    ttl_of,
+)
+from kvnode.store.encoding.records import KV as KEYS
+from kvnode.store.view import View
+
+CHUNK_BYTES: Final = 256 << 10
+
+
+def state_chunks(view: View, datacenter: str = "dc1") -> Generator[bytes, None, None]:
+    """Yield ``state.bin`` in chunks of about ``CHUNK_BYTES``; a large record makes its chunk larger.
+
+    The same view always yields the same bytes, so a caller can measure the size in one pass and send the
+    content in a second pass. Encoding takes a few microseconds per key, so run it in a thread.
+
+    Args:
+        view: The content. The caller closes it.
+        datacenter: The name of the datacenter, which Consul stores with every node.
+    """
+    parts = [pack({b"LastIndex": view.meta.data_index, **_header(view)})]
+    size = len(parts[0])
+    for record in _records(view, datacenter):
+        parts.append(record)
+        size += len(record)
+        if size >= CHUNK_BYTES:
+            yield b"".join(parts)
+            parts, size = [], 0
+    yield b"".join(parts)
+
+
+def _header(view: View) -> Fields:
+    """Return the header's members that only kvnode has: the lock-delays, if there are any."""
+    delays = [[raw[1:], decode_delay(raw, record)[1]] for raw, record in view.rows(DELAYS)]
+    return {EXTRA: {b"LockDelays": delays}} if delays else {}
+
+
+def _records(view: View, datacenter: str) -> Iterator[bytes]:
+    """Yield the records in Consul's order."""
+    yield from registry_records(view, datacenter)
+    for raw, record in view.rows(SESSIONS):
+        yield write_record(SESSION, _session(raw, record))
+    for raw, record in view.rows(KEYS):
+        yield write_record(KV, _key(raw, record))
+    trees = {raw[1:]: decode_tombstone(raw, record) for raw, record in view.rows(TREE_TOMBSTONES)}
+    for raw, record in view.rows(TOMBSTONES):
+        index = max(decode_tombstone(raw, record), trees.pop(raw[1:], 0))
+        yield write_record(TOMBSTONE, _fields(KVPair(raw[1:], b"", 0, 0, index, 0, "")))
+    for prefix, index in trees.items():
+        yield write_record(TOMBSTONE, _fields(KVPair(prefix, b"", 0, 0, index, 0, "")))
+    yield from access_records(view)
+    queries = [query for query in list(find_all(view)) if is_alive(view.get, query)]
+    for query in queries:
+        yield write_record(PREPARED_QUERY, query.shown())
+    meta = view.meta
+    for name, index in (
+        (b"kvs", meta.kv_index),
+        (b"sessions", meta.session_index),
+        (b"tombstones", meta.tombstones_index),
+        (b"prepared-queries", max((query.modify_index for query in queries), default=0)),
+    ):
+        if index:
+            yield write_record(TABLE_INDEX, {b"Key": name, b"Value": index})
+
+
+def _key(raw: bytes, record: bytes) -> Fields:
+    fields = _fields(decode_key(raw, record))
+    ttl = ttl_of(record)
+    if ttl is not None:
+        fields[EXTRA] = {b"TTL": ttl[1]}
+    return fields
+
+
+def _fields(pair: KVPair) -> Fields:
+    return {
+        b"CreateIndex": pair.create_index,
+        b"Flags": pair.flags,
+        b"Key": pair.key,
+        b"LockIndex": pair.lock_index,
+        b"ModifyIndex": pair.modify_index,
+        b"Session": pair.session.encode(),
+        b"Value": pair.value or None,
+    }
+
+
+def _session(raw: bytes, record: bytes) -> Fields:
+    session = decode_session(raw, record)
+    services = [
+        {b"ID": name.encode(), b"Namespace": space.encode()}
+        for name, space in session.service_checks
+    ]
+    return {
+        b"Behavior": b"delete" if session.behavior == DELETE else b"release",
+        b"Checks": None,
+        b"CreateIndex": session.create_index,
+        b"ID": session.session_id.encode(),
+        b"LockDelay": session.lock_delay_ns,
+        b"ModifyIndex": session.modify_index,
+        b"Name": session.name.encode(),
+        b"Node": session.node.encode(),
+        b"NodeChecks": [check.encode() for check in session.node_checks],
+        b"ServiceChecks": services or None,
+        b"TTL": session.ttl.encode(),
+    }

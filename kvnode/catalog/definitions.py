@@ -1,0 +1,466 @@
+"""Bodies of registrations, read as Consul reads them.
+
+``members`` says which members there are. What this cluster does not do is refused by name, and
+never taken and then not done.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from kvnode import limits
+from kvnode.catalog import field_rules as known
+from kvnode.catalog.field_rules import FieldChecker
+from kvnode.catalog.validation import validate
+from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.net.api_error import Refusal
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.encoding.catalog import (
+    CRITICAL,
+    MEMBER_CHECK,
+    MEMBER_SERVICE,
+    PASSING,
+    WARNING,
+    Check,
+    CheckDefinition,
+    Node,
+    Pairs,
+    Record,
+    Service,
+    fold,
+)
+
+STATUSES: Final = (PASSING, WARNING, CRITICAL)
+OUTPUT_MAX: Final = 4096
+"""Bytes of output that a check keeps."""
+_UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
+_INTERVAL: Final = "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"
+
+
+def _members(fields: FieldChecker, value: Any, rules: known.Rules, where: str = "") -> Members:
+    """Check the fields of an object, and remove the underscores from their names.
+
+    Raises:
+        ValueError: The value is not an object, or a field is misspelled.
+        Refusal: A field is not supported.
+    """
+    fields.check(value, rules)
+    if isinstance(value, dict):
+        value = {name.replace("_", ""): member for name, member in value.items()}
+    return Members(value, where, "struct")
+
+
+@contextmanager
+def _decoding() -> Iterator[None]:
+    """Refuse what cannot be read."""
+    try:
+        yield
+    except ValueError as error:
+        raise Refusal(400, f"Request decode failed: {error}") from error
+
+
+# -- what an agent is told ------------------------------------------------------------------------
+
+
+def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
+    """Read ``PUT /v1/agent/service/register``.
+
+    Raises:
+        Refusal: It cannot be registered.
+    """
+    fields = FieldChecker()
+    with _decoding():
+        members = _members(fields, load(body), known.SERVICE)
+        name = members.text("Name")
+        service = _service(fields, members, node, members.text("ID") or name, name)
+        raw = [members.get("Check"), *(members.typed("Checks", list, "[]structs.Checks") or ())]
+        raw = [item for item in raw if item]
+        limits.REQUEST_CHECKS.check(len(raw))
+        wanted = [_members(fields, item, known.CHECK, ".Checks") for item in raw]
+        definitions = [_definition(item) for item in wanted]
+    if not name:
+        raise Refusal(400, "Missing service name")
+    if _is_any(service.address):
+        raise Refusal(400, "Invalid service address")
+    _check_weights(service)
+    if fold(service.service_id) == fold(MEMBER_SERVICE):
+        raise Refusal(
+            400, f'Invalid service: the ID "{MEMBER_SERVICE}" is reserved for the cluster'
+        )
+    check_limits(service)  # before its name and ID are copied into the checks
+    service = _with_default_addresses(service)
+    checks = []
+    for number, (item, definition) in enumerate(zip(wanted, definitions, strict=True), 1):
+        suffix = f":{number}" if len(wanted) > 1 else ""
+        check = _check(item, definition, node, f"service:{service.service_id}{suffix}")
+        if not check.name:
+            check = check._replace(name=f"Service '{service.name}' check")
+        checks.append(_agent_check(check, service.service_id))
+    return Register(
+        node, service=service, checks=tuple(checks), keep_status=True, replace_checks=replace_checks
+    )
+
+
+def agent_check(body: bytes, node: str) -> Register:
+    """Read ``PUT /v1/agent/check/register``; errors as ``agent_service``."""
+    fields = FieldChecker()
+    with _decoding():
+        members = _members(fields, load(body), known.CHECK)
+        definition = _definition(members)
+        name, status = members.text("Name"), members.text("Status")
+        service_id = members.text("ServiceID")
+    if not name:
+        raise Refusal(400, "Missing check name")
+    if status and status not in STATUSES:
+        raise Refusal(400, "Bad check status")
+    check = _agent_check(_check(members, definition, node, name), service_id)
+    return Register(node, checks=(check,), keep_status=definition.ttl_ns > 0)
+
+
+def _agent_check(check: Check, service_id: str) -> Check:
+    """Attach a check of this agent to its service, if it has one, and validate it."""
+    if fold(check.check_id) == fold(MEMBER_CHECK):
+        raise Refusal(400, f'Invalid check: the ID "{MEMBER_CHECK}" is reserved for the cluster')
+    check = check._replace(service_id=service_id)
+    check_limits(check)
+    return check
+
+
+def status_update(body: bytes) -> tuple[str, str]:
+    """Read ``PUT /v1/agent/check/update/<id>``: status and output; errors as ``agent_service``."""
+    fields = FieldChecker()
+    with _decoding():
+        members = _members(fields, load(body), known.STATUS)
+        status, output = members.text("Status"), members.text("Output")
+    if status not in STATUSES:
+        raise Refusal(400, f"Invalid check status: '{status}'")
+    return status, shortened(output)
+
+
+def shortened(output: str) -> str:
+    """Cut the output of a check to what is kept."""
+    encoded = output.encode("utf-8", "replace")
+    if len(encoded) <= OUTPUT_MAX:
+        return output
+    kept = encoded[:OUTPUT_MAX].decode("utf-8", "ignore")
+    return f"{kept} ... (captured {OUTPUT_MAX} of {len(encoded)} bytes)"
+
+
+def _check(members: Members, definition: CheckDefinition, node: str, default_id: str) -> Check:
+    with _decoding():
+        check_id = members.text("CheckID") or members.text("ID") or default_id
+        name, notes = members.text("Name"), members.text("Notes")
+        status = members.text("Status") or CRITICAL
+        passing, warning, critical = [max(0, members.integer(name)) for name in known.THRESHOLDS]
+        output_max = members.integer("OutputMaxSize")
+    kind = _kind(definition)
+    if output_max < 0:
+        raise Refusal(400, "Invalid check: MaxOutputMaxSize must be positive")
+    if warning > critical:
+        raise Refusal(
+            400, "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
+        )
+    if status not in STATUSES:
+        raise Refusal(400, "Status for checks must 'passing', 'warning', 'critical'")
+    if kind == "ttl":  # whoever reports has looked, and has made up their mind
+        definition = CheckDefinition(
+            deregister_ns=definition.deregister_ns, ttl_ns=definition.ttl_ns
+        )
+    else:
+        # One look is what there is without a threshold, which members of version 0.1.0 know as well.
+        definition = definition._replace(
+            success_before_passing=passing if passing > 1 else 0,
+            failures_before_warning=warning if warning < critical else 0,
+            failures_before_critical=critical if critical > 1 else 0,
+        )
+    return Check(
+        node, check_id, name, status, notes, "", type=kind, definition=definition, is_local=True
+    )
+
+
+def _kind(definition: CheckDefinition) -> str:
+    looks = bool(definition.http or definition.tcp)
+    if definition.interval_ns and definition.ttl_ns:
+        raise Refusal(400, "Invalid check: Interval and TTL cannot both be specified")
+    if looks and not definition.interval_ns:
+        raise Refusal(400, _INTERVAL)
+    if not looks and not definition.ttl_ns:
+        raise Refusal(400, "Invalid check: TTL must be > 0 for TTL checks")
+    if definition.http:
+        return "http"
+    return "tcp" if definition.tcp else "ttl"
+
+
+def _definition(members: Members) -> CheckDefinition:
+    headers = members.typed("Header", dict, "map[string][]string") or {}
+    limits.CHECK_HEADERS.check(len(headers))
+    return CheckDefinition(
+        members.text("HTTP"),
+        members.text("Method"),
+        tuple(
+            [
+                (name, Members({"v": values}, ".Header", "").texts("v", "string"))
+                for name, values in sorted(headers.items())
+            ]
+        ),
+        members.text("Body"),
+        members.boolean("TLSSkipVerify"),
+        members.text("TCP"),
+        _duration_ns(members, "Interval"),
+        _duration_ns(members, "Timeout"),
+        _duration_ns(members, "DeregisterCriticalServiceAfter"),
+        _duration_ns(members, "TTL"),
+        members.boolean("DisableRedirects"),
+        members.text("TLSServerName"),
+        members.boolean("TCPUseTLS"),
+    )
+
+
+def _check_weights(service: Service) -> None:
+    passing, warning = service.weights
+    if passing < 1:
+        raise Refusal(400, "Invalid Weights: Passing must be greater than 0")
+    if warning < 0:
+        raise Refusal(400, "Invalid Weights: Warning must be greater or equal than 0")
+    if max(passing, warning) > 65535:
+        raise Refusal(400, "Invalid Weights: DNS Weight must be between 0 and 65535")
+
+
+# -- what the catalog is told ---------------------------------------------------------------------
+
+
+def catalog_registration(body: bytes, datacenter: str) -> Register:
+    """Read ``PUT /v1/catalog/register``; errors as ``agent_service``."""
+    fields = FieldChecker()
+    with _decoding():
+        members = _members(fields, load(body), known.CATALOG)
+        node = _node(members)
+        foreign = members.text("Datacenter") not in ("", datacenter)
+        skip = members.boolean("SkipNodeUpdate")
+        service = _catalog_service(fields, members, node.name)
+        raw = [*(members.typed("Checks", list, "[]structs.Checks") or ()), members.get("Check")]
+        raw = [item for item in raw if item is not None]
+        limits.REQUEST_CHECKS.check(len(raw))
+        checks = [
+            _catalog_check(fields, _members(fields, item, known.CATALOG_CHECK, ".Check"), node)
+            for item in raw
+        ]
+    if foreign:
+        raise Refusal(500, "No path to datacenter")
+    if not node.name:
+        raise Refusal(500, "Must provide node")
+    if not node.address and not skip:
+        raise Refusal(500, "Must provide address if SkipNodeUpdate is not set")
+    _check_node_id(node)
+    check_limits(node)
+    if service is not None:
+        _check_catalog_service(service)
+        check_limits(service)
+    for check in checks:
+        if check.node != node.name:
+            raise Refusal(500, f'check node "{check.node}" does not match node "{node.name}"')
+        if not check.check_id:
+            raise Refusal(500, "failed inserting check: Must provide a check name or id")
+        check_limits(check)
+    return Register(node.name, node, service, tuple(checks), skip_node_update=skip)
+
+
+def _node(members: Members, meta: str = "NodeMeta") -> Node:
+    return Node(
+        members.text("ID"),
+        members.text("Node"),
+        members.text("Address"),
+        _pairs(members, "TaggedAddresses", limits.TAGGED_ADDRESSES),
+        _pairs(members, meta, limits.NODE_META_PAIRS),
+    )
+
+
+def _check_node_id(node: Node) -> None:
+    if node.node_id and len(node.node_id) != 36:
+        raise Refusal(500, "Bad node ID: uuid string is wrong length")
+    if node.node_id and not _UUID(node.node_id):
+        raise Refusal(500, "Bad node ID: uuid is improperly formatted")
+
+
+def _catalog_service(fields: FieldChecker, members: Members, node: str) -> Service | None:
+    wanted = members.get("Service")
+    if wanted is None:
+        return None
+    inner = _members(fields, wanted, known.CATALOG_SERVICE, ".Service")
+    name = inner.text("Service")
+    return _service(fields, inner, node, inner.text("ID") or name, name)
+
+
+def _check_catalog_service(service: Service) -> None:
+    if service.service_id and not service.name:
+        raise Refusal(500, "Must provide service name with ID")
+    if _is_any(service.address):
+        raise Refusal(500, "Invalid service address")
+    if not service.name:
+        raise Refusal(500, "Must provide service name")
+
+
+def _catalog_check(fields: FieldChecker, members: Members, node: Node) -> Check:
+    name = members.text("Name")
+    definition = _definition(
+        _members(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition")
+    )
+    kind = "http" if definition.http else "tcp" if definition.tcp else ""
+    return Check(
+        members.text("Node") or node.name,
+        members.text("CheckID") or name,
+        name,
+        members.text("Status") or CRITICAL,
+        members.text("Notes"),
+        members.text("Output"),
+        members.text("ServiceID"),
+        type=members.text("Type") or kind,
+        definition=definition,
+    )
+
+
+def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
+    """Read ``PUT /v1/catalog/deregister``; errors as ``agent_service``."""
+    fields = FieldChecker()
+    with _decoding():
+        members = _members(fields, load(body), known.DEREGISTRATION)
+        wanted = Deregister(
+            members.text("Node"), members.text("ServiceID"), members.text("CheckID")
+        )
+        foreign = members.text("Datacenter") not in ("", datacenter)
+        members.text("Address")
+    if foreign:
+        raise Refusal(500, "No path to datacenter")
+    if not wanted.node:
+        raise Refusal(500, "Must provide node")
+    return wanted
+
+
+# -- what a transaction is told -------------------------------------------------------------------
+
+
+def txn_record(fields: FieldChecker, kind: str, operation: Members) -> tuple[Record, int]:
+    """Read the node, service or check of an operation, and the ModifyIndex that it names.
+
+    Raises:
+        ValueError, Refusal: It cannot be read.
+    """
+    value = operation.get(kind)
+    if kind == "Node":
+        members = _members(fields, value, known.TXN_NODE, ".Node")
+        return _node(members, "Meta"), members.uint("ModifyIndex")
+    node = operation.text("Node")
+    if kind == "Service":
+        members = _members(fields, value, known.CATALOG_SERVICE, ".Service")
+        name = members.text("Service")
+        service = _service(fields, members, node, members.text("ID"), name)
+        if service.weights == (0, 0):
+            service = service._replace(weights=(1, 1))
+        return service, members.uint("ModifyIndex")
+    members = _members(fields, value, known.CATALOG_CHECK, ".Check")
+    check = _catalog_check(fields, members, Node("", "", ""))._replace(type="")  # as in Consul
+    return check, members.uint("ModifyIndex")
+
+
+def check_txn_record(record: Record) -> Record:
+    """Complete a record that a transaction sets or deletes.
+
+    Raises:
+        Refusal: Consul does not take it.
+    """
+    match record:
+        case Node():
+            if not record.name:
+                raise Refusal(409, "Must provide node")
+            _check_node_id(record)
+        case Service():
+            record = record._replace(service_id=record.service_id or record.name)
+            _check_catalog_service(record)
+        case Check():
+            pass
+    return record
+
+
+# -- pieces ---------------------------------------------------------------------------------------
+
+
+def check_limits(record: Record) -> None:
+    """Raise a ``Refusal`` if a record exceeds a limit or misuses a reserved ID."""
+    try:
+        validate(record)
+    except ValueError as error:
+        raise Refusal(400, f"Invalid {type(record).__name__.lower()}: {error}") from error
+
+
+def _service(
+    fields: FieldChecker, members: Members, node: str, service_id: str, name: str
+) -> Service:
+    weights = members.get("Weights")
+    weighed = _members(fields, weights, known.WEIGHTS, ".Weights")
+    tagged = members.typed("TaggedAddresses", dict, "map[string]structs.ServiceAddress") or {}
+    limits.TAGGED_ADDRESSES.check(len(tagged))
+    addresses = []
+    for kind, value in sorted(tagged.items()):
+        address = _members(fields, value, known.ADDRESS, ".TaggedAddresses")
+        addresses.append((kind, address.text("Address"), address.integer("Port")))
+    return Service(
+        node,
+        service_id,
+        name,
+        members.texts("Tags", "string"),
+        members.text("Address"),
+        tuple(addresses),
+        _pairs(members, "Meta", limits.SERVICE_META_PAIRS),
+        members.integer("Port"),
+        (1, 1) if weights is None else (weighed.integer("Passing"), weighed.integer("Warning")),
+        members.boolean("EnableTagOverride"),
+    )
+
+
+def _pairs(members: Members, name: str, limit: limits.Limit) -> Pairs:
+    given = members.typed(name, dict, "map[string]string") or {}
+    limit.check(len(given))
+    inner = {key: Members({key: text}, f".{name}", "").text(key) for key, text in given.items()}
+    return tuple(sorted(inner.items()))
+
+
+def _duration_ns(members: Members, name: str) -> int:
+    """Return a duration: Go's text, or a number of nanoseconds; a negative one is none."""
+    value = members.get(name)
+    if value is None or value == "":
+        return 0
+    if isinstance(value, str):
+        return max(0, parse_duration_ns(value))
+    return max(0, members.integer(name))
+
+
+def _with_default_addresses(service: Service) -> Service:
+    """Tag a service's address by its family, as Consul's agents do."""
+    try:
+        version = ipaddress.ip_address(service.address).version
+    except ValueError:
+        return service
+    tagged = {item[0]: item for item in service.tagged_addresses}
+    for kind in (f"lan_ipv{version}", f"wan_ipv{version}"):
+        tagged.setdefault(kind, (kind, service.address, service.port))
+    return service._replace(tagged_addresses=tuple(sorted(tagged.values())))
+
+
+def _is_any(address: str) -> bool:
+    """Whether an address stands for all of a machine's: nobody can connect to it."""
+    try:
+        return ipaddress.ip_address(address).is_unspecified
+    except ValueError:
+        return False
+
+
+def is_members_own(command: Deregister) -> bool:
+    """Whether an agent is told to deregister what belongs to the membership: nothing happens then, as
+    in Consul, whose agents do not know of it.
+    """
+    return fold(command.service_id) == b"consul" or fold(command.check_id) == b"serfhealth"

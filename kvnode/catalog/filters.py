@@ -1,0 +1,306 @@
+"""Filter expressions (``?filter=``), as Consul's: ``Node == "n1" and "prod" in ServiceTags``.
+
+::
+
+    any      = all { "or" all }              all   = term { "and" term }
+    term     = "not" term | "(" any ")" | match
+    match    = selector ( "==" | "!=" | ["not"] "contains" ) value
+             | selector ["not"] "matches" value
+             | selector "is" ["not"] "empty" | value ["not"] "in" selector
+    selector = name { "." name | "[" string "]" }
+
+They are evaluated on the JSON that would be answered, so the names are those of its members
+(``filter_fields``). A path through a list means any of its items. Regular expressions are RE2's, as in Go:
+their time is linear in the text. ``kvnode.limits`` limits their size and the cost of each item.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvnode import limits
+from kvnode.catalog.filter_fields import ZERO, Field, Kind, parse_value
+from kvnode.errors import BadRequest
+from kvnode.gocompat.go_text import quote
+from kvnode.gocompat.regexp import PatternBudget
+
+Filter = Callable[[Any], bool]
+"""Whether an item of the answer is wanted."""
+
+LENGTH_MAX: Final = limits.FILTER_LENGTH.maximum
+DEPTH_MAX: Final = limits.FILTER_DEPTH.maximum
+_COMPARISON_COST: Final = 200
+"""The cost of any comparison, in the unit of ``limits.MATCH_COST``."""
+_TOKEN: Final = re.compile(
+    r"""\s*(?:(==|!=|[().\[\]])|"((?:[^"\\]|\\.)*)"|`([^`]*)`|(-?[0-9]+\.[0-9]+(?![\w.])|[A-Za-z0-9_/:-]+))"""
+)
+_WORDS: Final = frozenset({"and", "or", "not", "in", "is", "contains", "matches", "empty"})
+
+_TAKEN: Final = {
+    Kind.TEXT: ("Equal", "In", "Matches", "Is Empty"),
+    Kind.NUMBER: ("Equal", "Is Empty"),
+    Kind.TRUTH: ("Equal", "Is Empty"),
+    Kind.TEXTS: ("In", "Is Empty"),
+    Kind.MAP: ("In", "Is Empty"),
+    Kind.OBJECT: (),
+    Kind.OBJECTS: ("Is Empty",),
+}
+"""Which comparisons a member takes. In Consul nothing but lists and maps can be empty."""
+
+Token = tuple[str, bool]
+"""Text, and whether it was quoted."""
+
+
+def parse_filter(expression: str, answer: Field) -> Filter:
+    """Read an expression about items of an answer.
+
+    Raises:
+        BadRequest: It is none, names a member that there is not, or holds it against a value of another
+            type; the text says what.
+    """
+    if len(expression) > LENGTH_MAX:
+        raise _mistake(f"it is longer than {LENGTH_MAX} characters")
+    budget = _Budget()
+    parser = _Parser(_tokens(expression), answer, budget)
+    matches = parser.any_of(0)
+    parser.end()
+
+    def evaluate(item: Any) -> bool:
+        budget.item_cost = 0
+        return matches(item)
+
+    return evaluate
+
+
+class _Budget:
+    """Tracks the cost of one filter. An item is evaluated without yielding to the event loop."""
+
+    def __init__(self) -> None:
+        self.patterns = PatternBudget()
+        self.item_cost = 0
+
+    def charge(self, cost: int) -> None:
+        """Account for a comparison before it runs, and raise ``BadRequest`` if it costs too much."""
+        self.item_cost += _COMPARISON_COST + cost
+        try:
+            limits.MATCH_COST.check(self.item_cost)
+        except limits.LimitError as error:
+            raise BadRequest(f"Failed to evaluate the filter: {error}; simplify it") from error
+
+
+def _mistake(reason: str) -> BadRequest:
+    return BadRequest(f"Failed to create boolean expression evaluator: {reason}")
+
+
+def _tokens(expression: str) -> list[Token]:
+    found: list[Token] = []
+    at, end = 0, len(expression.rstrip())
+    while at < end:
+        match = _TOKEN.match(expression, at)
+        if match is None:
+            raise _mistake(f"nothing can begin with {expression[at:].strip()[:20]!r}")
+        sign, quoted, raw, word = match.groups()
+        if quoted is not None:
+            found.append((re.sub(r"\\(.)", r"\1", quoted), True))
+        elif raw is not None:
+            found.append((raw, True))
+        else:
+            found.append((sign or word, False))
+        at = match.end()
+    return found
+
+
+class _Parser:
+    """Goes through the tokens once."""
+
+    def __init__(self, tokens: list[Token], answer: Field, budget: _Budget) -> None:
+        self._tokens = tokens
+        self._budget = budget
+        self._answer = answer
+        self._at = 0
+
+    def any_of(self, depth: int) -> Filter:
+        if depth > DEPTH_MAX:
+            raise _mistake("it is nested too deeply")
+        parts = [self._all_of(depth)]
+        while self._take("or"):
+            parts.append(self._all_of(depth))
+        return parts[0] if len(parts) == 1 else lambda item: any(part(item) for part in parts)
+
+    def _all_of(self, depth: int) -> Filter:
+        parts = [self._term(depth)]
+        while self._take("and"):
+            parts.append(self._term(depth))
+        return parts[0] if len(parts) == 1 else lambda item: all(part(item) for part in parts)
+
+    def _term(self, depth: int) -> Filter:
+        if self._take("not"):
+            if depth > DEPTH_MAX:
+                raise _mistake("it is nested too deeply")
+            inner = self._term(depth + 1)
+            return lambda item: not inner(item)
+        if self._take("("):
+            inner = self.any_of(depth + 1)
+            self._need(")")
+            return inner
+        return self._match()
+
+    def end(self) -> None:
+        if self._at < len(self._tokens):
+            raise _mistake(f"{self._tokens[self._at][0]!r} does not belong there")
+
+    # -- one comparison -----------------------------------------------------------------------------
+
+    def _match(self) -> Filter:
+        after = self._peek(1), self._peek(2)
+        if after[0] == "in" or after == ("not", "in"):
+            value = self._value()
+            negated = self._take("not")
+            self._need("in")
+            return self._compare(self._selector(), "In", value, negated=negated)
+        path = self._selector()
+        for sign in ("==", "!="):
+            if self._take(sign):
+                return self._compare(path, "Equal", self._value(), negated=sign == "!=")
+        if self._take("is"):
+            negated = self._take("not")
+            self._need("empty")
+            return self._compare(path, "Is Empty", "", negated=negated)
+        negated = self._take("not")
+        for word, operator in (("contains", "In"), ("matches", "Matches")):
+            if self._take(word):
+                return self._compare(path, operator, self._value(), negated=negated)
+        raise _mistake(f"a comparison is expected behind {'.'.join(path)!r}")
+
+    def _compare(
+        self, path: tuple[str, ...], operator: str, value: str, *, negated: bool
+    ) -> Filter:
+        return _compare(self._answer, path, operator, value, self._budget, negated=negated)
+
+    def _selector(self) -> tuple[str, ...]:
+        path = [self._name()]
+        while True:
+            if self._take("."):
+                path.append(self._name())
+            elif self._take("["):
+                path.append(self._value())
+                self._need("]")
+            else:
+                return tuple(path)
+
+    def _name(self) -> str:
+        if self._at < len(self._tokens):
+            text, quoted = self._tokens[self._at]
+            if not quoted and text not in _WORDS and text[0].isalpha():
+                self._at += 1
+                return text
+        raise _mistake("the name of a member is expected")
+
+    def _value(self) -> str:
+        if self._at < len(self._tokens):
+            text, quoted = self._tokens[self._at]
+            if quoted or text not in ("==", "!=", "(", ")", ".", "[", "]"):
+                self._at += 1
+                return text
+        raise _mistake("a value is expected")
+
+    def _peek(self, ahead: int = 0) -> str:
+        at = self._at + ahead
+        if at >= len(self._tokens) or self._tokens[at][1]:
+            return ""
+        return self._tokens[at][0]
+
+    def _take(self, word: str) -> bool:
+        if self._peek() == word:
+            self._at += 1
+            return True
+        return False
+
+    def _need(self, word: str) -> None:
+        if not self._take(word):
+            raise _mistake(f"{word!r} is expected")
+
+
+# -- evaluation -------------------------------------------------------------------------------------
+
+
+def _compare(
+    answer: Field, path: tuple[str, ...], operator: str, value: str, budget: _Budget,
+    *, negated: bool,
+) -> Filter:  # fmt: skip
+    """Build one comparison.
+
+    Raises:
+        BadRequest: The selector or the value is wrong.
+    """
+    field = _look_up(answer, path)
+    selector = quote(".".join(path))
+    if operator not in _TAKEN[field.kind]:
+        shown = (
+            {"Is Empty": "Is Not Empty"}.get(operator, f"Not {operator}") if negated else operator
+        )
+        raise _mistake(f"Invalid match operator {quote(shown)} for selector {selector}")
+    try:
+        wanted = parse_value(field, value) if operator == "Equal" else value
+    except ValueError as error:
+        reason = f"Failed to coerce value {quote(value)} for selector {selector}: {error}"
+        raise _mistake(reason) from error
+    holds = _test(operator, wanted, budget)
+    test: Filter = (lambda found: not holds(found)) if negated else holds
+    # What is not in a map equals nothing and is in nothing, and it is empty.
+    return _reach(answer, path, test, absent=negated is not (operator == "Is Empty"))
+
+
+def _test(operator: str, wanted: Any, budget: _Budget) -> Filter:
+    """Return a function that applies an operator to a field's value and charges the budget."""
+    if operator == "Matches":
+        return _matcher(wanted, budget)
+
+    def test(found: Any) -> bool:
+        budget.charge(len(found) if operator == "In" else 0)
+        if operator == "Equal":
+            return bool(found == wanted)
+        return wanted in found if operator == "In" else not found
+
+    return test
+
+
+def _matcher(source: str, budget: _Budget) -> Filter:
+    try:
+        pattern = budget.patterns.compile(source)
+    except ValueError as error:
+        raise _mistake(f"Failed to compile regular expression {quote(source)}: {error}") from error
+
+    def matches(found: str) -> bool:
+        budget.charge(pattern.cost(found))
+        return bool(pattern(found))
+
+    return matches
+
+
+def _look_up(field: Field, path: tuple[str, ...]) -> Field:
+    """Return the member that a selector names."""
+    for number, name in enumerate(path, 1):
+        found = field.inner if field.kind is Kind.MAP else field.members.get(name)
+        if found is None:
+            raise _mistake(f"Selector {quote('.'.join(path[:number]))} is not valid")
+        field = found
+    return field
+
+
+def _reach(field: Field, path: tuple[str, ...], test: Filter, *, absent: bool) -> Filter:
+    """Lead a test to the member that a selector names; ``absent``: the result when a map has none."""
+    if not path:
+        zero = ZERO[field.kind]
+        return lambda item: test(zero if item is None else item)
+    name = path[0]
+    if field.kind is Kind.MAP:
+        assert field.inner is not None, "looked up before"
+        inner = _reach(field.inner, path[1:], test, absent=absent)
+        return lambda item: inner(item[name]) if item and name in item else absent
+    inner = _reach(field.members[name], path[1:], test, absent=absent)
+    if field.kind is Kind.OBJECTS:
+        return lambda items: any(inner(item.get(name)) for item in items or ())
+    return lambda item: inner(item.get(name) if item else None)

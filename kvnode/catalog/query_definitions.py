@@ -1,0 +1,118 @@
+"""Bodies that define a prepared query, read and judged as Consul does."""
+
+from __future__ import annotations
+
+from kvnode import limits
+from kvnode.catalog.field_rules import QUERY, FieldChecker
+from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, Query
+from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.net.api_error import Refusal
+
+
+def read_query(body: bytes) -> Query:
+    """Read a query; its id is empty when the body says none.
+
+    Raises:
+        Refusal: It cannot be read.
+    """
+    try:
+        document = load(body)
+        FieldChecker().check(document, QUERY)
+        members = Members(document, "", "structs.PreparedQuery")
+        template = _inner(members, "Template", "QueryTemplateOptions")
+        service = _inner(members, "Service", "ServiceQuery")
+        failover = _inner(service, "Failover", "QueryDatacenterOptions")
+        definition = {
+            "Name": members.text("Name"),
+            "Session": members.text("Session"),
+            "Token": members.text("Token"),
+            "Template": {
+                "Type": template.text("Type"),
+                "Regexp": template.text("Regexp"),
+                "RemoveEmptyTags": template.boolean("RemoveEmptyTags"),
+            },
+            "Service": {
+                "Service": service.text("Service"),
+                "Failover": {
+                    "NearestN": failover.integer("NearestN"),
+                    "Datacenters": _texts(failover, "Datacenters"),
+                },
+                "OnlyPassing": service.boolean("OnlyPassing"),
+                "IgnoreCheckIDs": _texts(service, "IgnoreCheckIDs"),
+                "Near": service.text("Near"),
+                "Tags": _texts(service, "Tags"),
+                "NodeMeta": _pairs(service, "NodeMeta"),
+                "ServiceMeta": _pairs(service, "ServiceMeta"),
+                "Connect": service.boolean("Connect"),
+            },
+            "DNS": {"TTL": _inner(members, "DNS", "QueryDNSOptions").text("TTL")},
+        }
+        query = Query(members.text("ID"), definition)
+        limits.QUERY_SIZE.check(len(query.document()))
+    except ValueError as error:
+        raise Refusal(400, f"Request decode failed: {error}") from error
+    return query
+
+
+def _inner(members: Members, name: str, kind: str) -> Members:
+    FieldChecker().check(members.get(name), QUERY)
+    return Members(members.get(name), f".{name}", f"structs.{kind}")
+
+
+def _texts(members: Members, name: str) -> list[str] | None:
+    given = members.typed(name, list, "[]string")
+    if given is None:
+        return None
+    limits.QUERY_LIST.check(len(given))
+    return list(members.texts(name, "string"))
+
+
+def _pairs(members: Members, name: str) -> dict[str, str] | None:
+    given = members.typed(name, dict, "map[string]string")
+    if given is None:
+        return None
+    limits.QUERY_LIST.check(len(given))
+    return {
+        key: Members({key: text}, f".{name}", "").text(key) for key, text in sorted(given.items())
+    }
+
+
+def check_query(query: Query) -> None:
+    """Judge what a query says, without looking at others.
+
+    Raises:
+        Refusal: It cannot be.
+    """
+    problem = _problem(query)
+    if problem:
+        raise Refusal(500, f"Invalid prepared query: {problem}")
+
+
+def check_template(query: Query) -> None:
+    """Judge the template that a query may be; raises as ``check_query``."""
+    template = query.definition["Template"]["Type"]
+    if template not in ("", TEMPLATE):
+        raise Refusal(500, f"failed compiling template: Bad Template.Type '{template}'")
+    try:
+        query.check_template()
+    except ValueError as error:
+        raise Refusal(500, f"failed compiling template: {error}") from error
+
+
+def _problem(query: Query) -> str:
+    service, ttl = query.definition["Service"], query.definition["DNS"]["TTL"]
+    if not query.has_name and not query.definition["Session"]:
+        return "Must be bound to a session"
+    if len(query.name) > NAME_CHARACTERS_MAX or "\0" in query.name:
+        return f"Bad Name, must have at most {NAME_CHARACTERS_MAX} characters, none of them NUL"
+    if not service["Service"]:
+        return "Must provide a Service name to query"
+    if service["Failover"]["NearestN"] < 0:
+        return f"Bad NearestN '{service['Failover']['NearestN']}', must be >= 0"
+    try:
+        if ttl and parse_duration_ns(ttl) < 0:
+            return f"DNS TTL '{parse_duration_ns(ttl)}', must be >=0"
+    except ValueError as error:
+        return f"Bad DNS TTL '{ttl}': {error}"
+    return ""

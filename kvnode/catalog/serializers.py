@@ -1,0 +1,185 @@
+"""Nodes, services and checks as JSON; the order of the members is part of the contract."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from kvnode.gocompat.go_text import format_duration
+from kvnode.store.catalog_reads import Instance
+from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Pairs, Service
+
+Json = dict[str, Any]
+
+_PROXY: Final[Json] = {"MeshGateway": {}, "Expose": {}}
+"""Consul's service mesh is absent; this is what it says where it is not used."""
+
+
+ID_META: Final = "kvnode-node-id"
+"""Key of the id that a node's settings give it (``--node-id``). The leader registers members by the id of
+their data, and leaves their meta alone; so the other one is kept there, and shown in its place."""
+_SEGMENT: Final = ("consul-network-segment", "")
+"""What Consul tells about every node."""
+
+
+def node_meta(pairs: Sequence[str]) -> Pairs:
+    """Return what the catalog holds for texts ``key:value``, in Consul's order."""
+    found = dict(pair.partition(":")[::2] for pair in pairs)
+    return tuple(sorted((found | dict([_SEGMENT])).items()))
+
+
+def _shown(node: Node) -> Node:
+    """Return a node as clients are to see it."""
+    given = next((value for key, value in node.meta if key == ID_META), "")
+    if not given:
+        return node
+    meta = tuple([pair for pair in node.meta if pair[0] != ID_META])
+    return node._replace(node_id=given, meta=meta)
+
+
+def _pairs(pairs: Iterable[tuple[str, str]]) -> dict[str, str] | None:
+    """Return an object with its members sorted, as Go does; null when there is none."""
+    return dict(sorted(pairs)) or None
+
+
+def node_json(node: Node, datacenter: str) -> Json:
+    """Encode a node."""
+    node = _shown(node)
+    return {
+        "ID": node.node_id,
+        "Node": node.name,
+        "Address": node.address,
+        "Datacenter": datacenter,
+        "TaggedAddresses": _pairs(node.tagged_addresses),
+        "Meta": _pairs(node.meta),
+        "CreateIndex": node.create_index,
+        "ModifyIndex": node.modify_index,
+    }
+
+
+def _tagged(member: str, service: Service) -> Json:
+    """Return the member with a service's tagged addresses; nothing when there are none."""
+    found = {
+        name: {"Address": address, "Port": port}
+        for name, address, port in sorted(service.tagged_addresses)
+    }
+    return {member: found} if found else {}
+
+
+def _weights(service: Service) -> Json:
+    return {"Passing": service.weights[0], "Warning": service.weights[1]}
+
+
+def service_json(service: Service) -> Json:
+    """Encode a service as it stands beside its node."""
+    return {
+        "ID": service.service_id,
+        "Service": service.name,
+        "Tags": service.tags,
+        "Address": service.address,
+        **_tagged("TaggedAddresses", service),
+        "Meta": _pairs(service.meta),
+        "Port": service.port,
+        "Weights": _weights(service),
+        "EnableTagOverride": service.enable_tag_override,
+        "Proxy": _PROXY,
+        "Connect": {},
+        "CreateIndex": service.create_index,
+        "ModifyIndex": service.modify_index,
+    }
+
+
+def instance_json(instance: Instance, datacenter: str) -> Json:
+    """Encode a service with its node's members beside its own (``catalog/service``)."""
+    node, service = _shown(instance.node), instance.service
+    return {
+        "ID": node.node_id,
+        "Node": service.node,
+        "Address": node.address,
+        "Datacenter": datacenter,
+        "TaggedAddresses": _pairs(node.tagged_addresses),
+        "NodeMeta": _pairs(node.meta),
+        "ServiceKind": "",
+        "ServiceID": service.service_id,
+        "ServiceName": service.name,
+        "ServiceTags": service.tags,
+        "ServiceAddress": service.address,
+        **_tagged("ServiceTaggedAddresses", service),
+        "ServiceWeights": _weights(service),
+        "ServiceMeta": dict(sorted(service.meta)),
+        "ServicePort": service.port,
+        "ServiceEnableTagOverride": service.enable_tag_override,
+        "ServiceProxy": _PROXY,
+        "ServiceConnect": {},
+        "CreateIndex": service.create_index,
+        "ModifyIndex": service.modify_index,
+    }
+
+
+def check_json(check: Check) -> Json:
+    """Encode a check."""
+    return {
+        "Node": check.node,
+        "CheckID": check.check_id,
+        "Name": check.name,
+        "Status": check.status,
+        "Notes": check.notes,
+        "Output": check.output,
+        "ServiceID": check.service_id,
+        "ServiceName": check.service_name,
+        "ServiceTags": check.service_tags,
+        "Type": check.type,
+        "Definition": {} if check.is_local else _definition_json(check.definition),
+        "CreateIndex": check.create_index,
+        "ModifyIndex": check.modify_index,
+    }
+
+
+def _definition_json(definition: CheckDefinition) -> Json:
+    shown: Json = {
+        "Interval": format_duration(definition.interval_ns) if definition.interval_ns else "",
+        "Timeout": format_duration(definition.timeout_ns) if definition.timeout_ns else "",
+        "DeregisterCriticalServiceAfter": (
+            format_duration(definition.deregister_ns) if definition.deregister_ns else ""
+        ),
+        "HTTP": definition.http,
+        "TLSServerName": definition.tls_server_name,
+        "TLSSkipVerify": definition.tls_skip_verify,
+        "Header": {name: list(values) for name, values in sorted(definition.header)},
+        "Method": definition.method,
+        "Body": definition.body,
+        "DisableRedirects": definition.disable_redirects,
+        "TCP": definition.tcp,
+        "TCPUseTLS": definition.tcp_use_tls,
+        "TTL": definition.ttl_ns,
+    }
+    return {name: value for name, value in shown.items() if value}
+
+
+def health_json(instance: Instance, datacenter: str) -> Json:
+    """Encode a service with its node and its checks (``health/service``)."""
+    return {
+        "Node": node_json(instance.node, datacenter),
+        "Service": service_json(instance.service),
+        "Checks": [check_json(check) for check in instance.checks],
+    }
+
+
+def agent_service_json(service: Service) -> Json:
+    """Encode a service as its agent lists it: without indexes."""
+    return {
+        "ID": service.service_id,
+        "Service": service.name,
+        "Tags": service.tags,
+        "Meta": dict(sorted(service.meta)),
+        "Port": service.port,
+        "Address": service.address,
+        **_tagged("TaggedAddresses", service),
+        "Weights": _weights(service),
+        "EnableTagOverride": service.enable_tag_override,
+    }
+
+
+def agent_check_json(check: Check) -> Json:
+    """Encode a check as its agent lists it: with indexes of 0."""
+    return check_json(check) | {"Definition": {}, "CreateIndex": 0, "ModifyIndex": 0}

@@ -1,0 +1,1 @@
+"""Starts and supervises child processes: users' commands, and the nodes of local clusters."""

@@ -1,0 +1,175 @@
+"""Runs a program while a lock is held. Without typer: ``kvnode lock`` must start at once."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from kvnode.cli.children.child import KILL_GRACE_S
+from kvnode.cli.children.user_command import Program, command_line
+from kvnode.cli.streams import say
+from kvnode.client.client import KvnodeClient
+from kvnode.client.holding import CLEAN_UP_S
+from kvnode.client.locks import Held, Lease, Mutex, first_loss, make_lock
+from kvnode.errors import KvnodeError
+
+NOT_HELD: Final = 1
+GRACE_MIN_S: Final = 0.5
+"""Shortest time between SIGTERM and SIGKILL."""
+GIVE_UP_S: Final = 0.5
+"""Timeout for destroying a session whose command never ran: the user is waiting for the exit."""
+
+
+def run_locked(
+    client: KvnodeClient,
+    name: str,
+    command: Sequence[str],
+    *,
+    limit: int = 1,
+    acquire_s: float = 0,
+    ttl_s: float = 15,
+    lock_delay_s: float = 15,
+    label: str = "",
+    pass_stdin: bool = False,
+    verbose: bool = False,
+) -> int:
+    """Wait for a lock, run a command, release the lock; return the exit code. See ``kvnode lock``."""
+    lease = Lease(
+        client,
+        name=label or f"kvnode lock {name} at {socket.gethostname()}",
+        ttl_s=ttl_s,
+        delete=limit > 1,
+        lock_delay_s=lock_delay_s,
+    )
+    held = make_lock(name, lease, limit, socket.gethostname().encode())
+    words = command_line(command)
+    # The command must be gone before the next holder starts: one lock-delay after the session is destroyed,
+    # and at least one TTL after a renewal has failed.
+    grace_s = min(KILL_GRACE_S, ttl_s / 2, max(lock_delay_s / 2, GRACE_MIN_S))
+    run = _Run(
+        client, lease, held, words, acquire_s, grace_s, pass_stdin=pass_stdin, verbose=verbose
+    )
+    return asyncio.run(run.run())
+
+
+@dataclass(slots=True)
+class _Run:
+    """One run of ``kvnode lock``: the session, the lock and the command."""
+
+    client: KvnodeClient
+    lease: Lease
+    held: Held
+    command: Sequence[str]
+    acquire_s: float
+    grace_s: float
+    pass_stdin: bool
+    verbose: bool
+
+    async def run(self) -> int:
+        program = Program(self.command, pass_stdin=self.pass_stdin, grace_s=self.grace_s)
+        async with self.client:
+            try:
+                # Before the lock is held, a signal ends the wait. Afterwards it goes to the command.
+                if not await self._acquire_in_time(program.interrupted):
+                    return NOT_HELD
+                self._tell("the lock is held")
+                return await self._run_program(program)
+            finally:
+                with suppress(KvnodeError, TimeoutError):  # the session then expires by its TTL
+                    async with asyncio.timeout(CLEAN_UP_S if self.held.index else GIVE_UP_S):
+                        await self.lease.end()
+
+    async def _acquire_in_time(self, interrupted: asyncio.Event) -> bool:
+        """Acquire the lock, unless a signal or the timeout comes first. Return whether it is held."""
+        acquiring = asyncio.create_task(self._acquire())
+        interruption = asyncio.create_task(interrupted.wait())
+        try:
+            await asyncio.wait(
+                (acquiring, interruption),
+                timeout=self.acquire_s or None,
+                return_when=asyncio.FIRST_COMPLETED,
+            )
+            if interrupted.is_set():
+                return False
+            if acquiring.done():
+                return acquiring.result()
+            cause = "" if self.lease.session_id else ": no node could create a session"
+            say(f"kvnode: the lock was not acquired within {self.acquire_s:g} s{cause}")
+            return False
+        finally:
+            await _cancel(acquiring, interruption)
+
+    async def _acquire(self) -> bool:
+        """Create the session and wait for the lock. Return False if the session is lost meanwhile."""
+        self._tell("waiting for the lock")
+        await self.lease.begin()
+        waiting = asyncio.create_task(self.held.acquire())
+        lost = asyncio.create_task(self.lease.lost())
+        try:
+            await asyncio.wait((waiting, lost), return_when=asyncio.FIRST_COMPLETED)
+            if lost.done():
+                say(f"kvnode: {lost.result()}")
+                return False
+            return waiting.result()
+        finally:
+            await _cancel(waiting, lost)
+
+    async def _run_program(self, program: Program) -> int:
+        # With a deadline, the command is also terminated when this process is suspended and cannot renew.
+        self.lease.on_renewed = program.extend_deadline
+        try:
+            await program.start(self._environment(), self.lease.valid_until)
+        except OSError as error:
+            await self._release()
+            say(f"kvnode: {self.command[0]}: {error.strerror}")
+            return 127
+        running = asyncio.create_task(program.ended())
+        lost = asyncio.create_task(first_loss(self.lease.lost, self.held.lost))
+        try:
+            await asyncio.wait((running, lost), return_when=asyncio.FIRST_COMPLETED)
+            if lost.done() or program.has_expired:
+                reason = lost.result() if lost.done() else "the session was not renewed in time"
+                say(f"kvnode: the lock is lost: {reason}; the command is terminated")
+                return NOT_HELD
+        finally:
+            await program.stop()
+            await _cancel(running, lost)
+        await self._release()
+        return running.result()
+
+    def _environment(self) -> dict[str, str]:
+        environment = {
+            **os.environ,
+            "CONSUL_LOCK_HELD": "true",
+            "KVNODE_LOCK_HELD": "true",
+            "KVNODE_LOCK_KEY": self.held.key,
+            "KVNODE_LOCK_SESSION": self.lease.session_id,
+            "KVNODE_LOCK_FENCING_TOKEN": str(self.held.index),
+        }
+        if not isinstance(self.held, Mutex):  # the holders of a semaphore have no order
+            del environment["KVNODE_LOCK_FENCING_TOKEN"]
+        return environment
+
+    async def _release(self) -> None:
+        try:
+            async with asyncio.timeout(CLEAN_UP_S):
+                await self.held.release()
+        except (KvnodeError, TimeoutError) as error:
+            say(f"kvnode: the lock was not released, and is free once its session ends: {error}")
+        else:
+            self._tell("the lock is released")
+
+    def _tell(self, text: str) -> None:
+        if self.verbose:
+            say(text)
+
+
+async def _cancel(*tasks: asyncio.Task[object]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,141 @@
+"""Restores an archive into a throw-away cluster of one, and compares what that then holds."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from hashlib import blake2b
+from pathlib import Path
+from typing import IO, Final, NamedTuple
+from uuid import uuid4
+
+from kvnode.backup.archive import open_container
+from kvnode.backup.archive import state as records
+from kvnode.backup.archive.state import Reader
+from kvnode.cli.children.dev_cluster import die_with_parent
+from kvnode.client import KvnodeClient
+from kvnode.errors import KvnodeError
+
+_START_S: Final = 60.0
+_STOP_S: Final = 30.0
+_BYTES_MAX: Final = 1 << 40
+"""Of an archive, packed or not: whoever saved it trusts it."""
+
+
+class Keys(NamedTuple):
+    """What an archive has of keys without a time to live; those with one may have ended meanwhile."""
+
+    number: int
+    digest: int
+    """Of names, values and flags, in any order."""
+
+
+def keys_of(archive: IO[bytes]) -> Keys:
+    """Count and digest the keys of a valid archive."""
+    archive.seek(0)
+    count = digest = 0
+    with tempfile.TemporaryFile() as state:
+        found = open_container(archive, state, _BYTES_MAX, lambda _size: None).state
+        for record in Reader(found, frozenset({records.KV})).records():
+            fields = record.fields
+            if fields is None or b"TTL" in records.extra(fields):
+                continue
+            flags = records.number(fields, b"Flags")
+            parts = (records.raw_bytes(fields, b"Key"), records.raw_bytes(fields, b"Value"))
+            one = blake2b(b"%d %d " % (len(parts[0]), flags) + b"".join(parts), digest_size=16)
+            digest = (digest + int.from_bytes(one.digest())) % (1 << 128)
+            count += 1
+    return Keys(count, digest)
+
+
+def try_restore(archive: IO[bytes], timeout_s: float) -> int:
+    """Restore a valid archive into a cluster that is there for it only; return how many keys were compared.
+
+    Raises:
+        KvnodeError: It could not be restored, or the cluster then held something else.
+    """
+    wanted = keys_of(archive)
+    size = archive.seek(0, os.SEEK_END)
+    with (
+        tempfile.TemporaryDirectory(prefix="kvnode-verify-") as folder,
+        throw_away_cluster(Path(folder)) as (url, secret),
+        tempfile.TemporaryFile() as copy,
+    ):
+
+        def sink(piece: bytes) -> None:
+            copy.write(piece)
+
+        async def there_and_back() -> None:
+            async with KvnodeClient([url], timeout_s=timeout_s, token=secret) as kv:
+                await kv.restore_snapshot(archive, size, timeout_s=timeout_s)
+                await kv.save_snapshot(sink, timeout_s=timeout_s)
+
+        asyncio.run(there_and_back())
+        found = keys_of(copy)
+    if found != wanted:
+        raise KvnodeError(
+            f"restored, it is not the same: {found.number} keys instead of {wanted.number}"
+            if found.number != wanted.number
+            else "restored, it is not the same: keys have other values"
+        )
+    return wanted.number
+
+
+@contextmanager
+def throw_away_cluster(folder: Path) -> Iterator[tuple[str, str]]:
+    """Run one node on loopback; yield its address, and the secret of a token that may do everything.
+
+    Others on this machine can reach it, but read nothing.
+    """
+    log, secret = folder / "log", str(uuid4())
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("KVNODE_", "CONSUL_"))
+    }
+    environment |= {"KVNODE_ACL_INITIAL_MANAGEMENT": secret, "KVNODE_PEER_SECRET": str(uuid4())}
+    with log.open("wb") as sink:
+        node = subprocess.Popen(
+            [
+                sys.executable, "-m", "kvnode", "agent", "--dev", "--data-dir", str(folder / "data"),
+                "--http-port=0", "--peer-port=0", "--dns-port=-1", "--log-format=json",
+                f"--upload-bytes-max={_BYTES_MAX}", "--acl-enabled", "--acl-default-policy=deny",
+            ],
+            stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, cwd=folder,
+            env=environment, preexec_fn=die_with_parent,  # it makes one system call
+        )  # fmt: skip
+    try:
+        yield _address(node, log), secret
+    finally:
+        node.terminate()
+        try:
+            node.wait(_STOP_S)
+        except subprocess.TimeoutExpired:
+            node.kill()
+            node.wait()
+
+
+def _address(node: subprocess.Popen[bytes], log: Path) -> str:
+    """Wait until the node leads."""
+    deadline = time.monotonic() + _START_S
+    while time.monotonic() < deadline:
+        ended = node.poll() is not None
+        events = {}
+        for line in log.read_text(errors="replace").splitlines():
+            if line.endswith("}"):
+                event = json.loads(line)
+                events[event["event"]] = event
+        if "leader_known" in events and "node_started" in events:
+            return f"http://{events['node_started']['http_address']}"
+        if ended:
+            break
+        time.sleep(0.05)
+    last = log.read_text(errors="replace").splitlines()[-1:]
+    raise KvnodeError(f"the throw-away cluster did not start: {''.join(last) or 'no output'}")

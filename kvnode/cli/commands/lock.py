@@ -1,0 +1,77 @@
+"""``kvnode lock``: run a command while holding a lock."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from kvnode.cli.children.run_locked import run_locked
+from kvnode.cli.connection import Cluster
+from kvnode.cli.durations import duration_option
+
+
+def lock(
+    cluster: Cluster,
+    name: Annotated[str, typer.Argument(help="Prefix of the lock's keys, such as locks/backup.")],
+    command: Annotated[
+        list[str],
+        typer.Argument(
+            help="What to run: one word goes to the shell, several are run as they are."
+        ),
+    ],
+    limit: Annotated[
+        int, typer.Option("--limit", "-n", min=1, help="So many may hold it at a time.")
+    ] = 1,
+    acquire_timeout: Annotated[
+        float,
+        duration_option("--acquire-timeout", help="How long to wait for the lock; 0: for ever."),
+    ] = 0,
+    ttl: Annotated[
+        float,
+        duration_option(
+            "--ttl",
+            least=1,
+            most=86_400,
+            help="Without a renewal for so long, others may get the lock.",
+        ),
+    ] = 15,
+    lock_delay: Annotated[
+        float,
+        duration_option(
+            "--lock-delay",
+            most=60,
+            help="For so long nobody gets the lock after its holder was cut off.",
+        ),
+    ] = 15,
+    label: Annotated[str, typer.Option("--label", help="Name of the session.")] = "",
+    pass_stdin: Annotated[
+        bool, typer.Option("--pass-stdin", help="Let the command read this one's input.")
+    ] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Tell what happens.")] = False,
+) -> None:
+    """Wait for a lock, run a command, release the lock.
+
+    When the lock is lost, or kvnode is killed or suspended, the command and its descendants get SIGTERM, and SIGKILL
+    five seconds later (sooner with a --ttl or --lock-delay below 10 s). Background jobs are terminated before the lock
+    is released. Signals are forwarded. The keys are those of consul lock, so the two exclude each other.
+
+    The command gets KVNODE_LOCK_KEY, KVNODE_LOCK_SESSION and, without --limit, KVNODE_LOCK_FENCING_TOKEN, which is
+    higher than that of every earlier holder. Exit code: the command's, 128 + N if signal N terminated it, 1 if the
+    lock was not acquired or was lost.
+
+    Examples: kvnode lock locks/backup ./backup.sh · kvnode lock -n 3 locks/build -- make -j4
+    """  # noqa: E501
+    code = run_locked(
+        cluster.client(),
+        name,
+        command,
+        limit=limit,
+        acquire_s=acquire_timeout,
+        ttl_s=ttl,
+        lock_delay_s=lock_delay,
+        label=label,
+        pass_stdin=pass_stdin,
+        verbose=verbose,
+    )
+    raise typer.Exit(code)

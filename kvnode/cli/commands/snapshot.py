@@ -1,0 +1,443 @@
+"""``kvnode snapshot``: save, inspect and restore archives in Consul's format."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import IO, Annotated, Final, NamedTuple
+
+import typer
+
+from kvnode.backup.archive import Loaded, Meta, load, open_container
+from kvnode.backup.archive.state import NAMES, Reader
+from kvnode.cli.connection import Cluster
+from kvnode.cli.durations import duration_option
+from kvnode.cli.inputs import opened, path
+from kvnode.cli.object_store import SCHEME, Archives
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit,
+    emit_json,
+    emit_table,
+    fail,
+    progress,
+    say,
+)
+from kvnode.cli.streams import stop_output
+from kvnode.client.results import RestoreReport, Skipped
+from kvnode.errors import BadArchive, BadRequest, KvnodeError
+
+app = typer.Typer(
+    help="Save, inspect and restore everything, in Consul's own archive format.",
+    no_args_is_help=True,
+    epilog="Examples: kvnode snapshot save backup.snap · kvnode snapshot inspect backup.snap · "
+    "kvnode snapshot restore backup.snap",
+)
+
+_STATE_BYTES_MAX: Final = 1 << 40
+"""Limit for unpacking a local file, which its owner trusts."""
+
+_CONFIRM_S: Final = 15.0
+_TRANSFER_S: Final = 600.0
+TransferTimeout = Annotated[
+    float,
+    duration_option(
+        "--timeout", least=0.1, help="Time limit of each transfer to or from a node or S3: 90, 10m."
+    ),
+]
+
+
+class Inspected(NamedTuple):
+    """Contents of a valid archive."""
+
+    meta: Meta
+    size: int
+    """Bytes of the state."""
+    counts: Counter[int]
+    bytes: Counter[int]
+    """By kind of record."""
+    loaded: Loaded
+
+
+def examine(file: IO[bytes], directory: str | None = None) -> Inspected:
+    """Check an archive to its last byte, and count what is in it. ``directory``: for a temporary file.
+
+    Raises:
+        BadArchive: It cannot be restored.
+    """
+    with tempfile.TemporaryFile(dir=directory) as state:
+        container = open_container(file, state, _STATE_BYTES_MAX, lambda _size: None)
+        loaded = load(container.state, container.meta.index)
+        container.state.seek(0)
+        counts: Counter[int] = Counter()
+        sizes: Counter[int] = Counter()
+        for record in Reader(container.state, frozenset()).records():
+            counts[record.kind] += 1
+            sizes[record.kind] += record.size
+        return Inspected(container.meta, container.size, counts, sizes, loaded)
+
+
+@app.command("save")
+def save(
+    cluster: Cluster,
+    file: Annotated[
+        str, typer.Argument(help="Where to save it; - for standard output, s3://bucket/… for S3.")
+    ],
+    keep: Annotated[
+        int, typer.Option("--keep", min=0, help="Then keep this many of an s3://… folder; 0: all.")
+    ] = 0,
+    keep_days: Annotated[
+        int,
+        typer.Option(
+            "--keep-days",
+            min=0,
+            help="Then delete what is older from an s3://… folder; 0: nothing.",
+        ),
+    ] = 0,
+    verified: Annotated[
+        bool,
+        typer.Option(
+            "--verify",
+            help="First restore it into a throw-away cluster here, and compare all keys.",
+        ),
+    ] = False,
+    stale: Annotated[
+        bool, typer.Option("--stale", help="The asked node's own state, even without a leader.")
+    ] = False,
+    output: OutputOption = Output.text,
+    timeout: TransferTimeout = _TRANSFER_S,
+) -> None:
+    """Save everything: keys, sessions and locks, at one moment.
+
+    The file appears under its name only when it is whole, checked and on the disk; a file of that name is
+    replaced then, and is left alone otherwise.
+
+    s3://bucket/folder/ adds an archive named by its time; inspect and restore take the newest one there.
+    Address and credentials come from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY;
+    AWS_CA_BUNDLE names the PEM file of a private CA.
+
+    Examples: kvnode snapshot save backup.snap · kvnode snapshot save --stale rescue.snap ·
+    kvnode snapshot save --keep 14 s3://backups/kvnode/
+    """
+    remote = Archives(file, timeout) if file.startswith(SCHEME) else None
+    if (keep or keep_days) and (remote is None or not remote.is_folder):
+        fail("--keep and --keep-days are for a folder in S3: s3://bucket/folder/", code=2)
+    directory = None if remote or file == "-" else str(path(file).resolve().parent)
+    saved = file
+    with _whole_file(directory) as part:
+        with progress("saving", None, in_bytes=True) as advance:
+
+            def sink(piece: bytes) -> None:
+                part.write(piece)
+                advance(len(piece))
+
+            cluster.ask(
+                lambda kv: kv.save_snapshot(sink, stale=stale, unconfirmed=True, timeout_s=timeout)
+            )
+        part.flush()
+        part.seek(0)
+        try:
+            found = examine(part, directory)
+        except BadArchive as error:
+            fail(f"what was received is not sound, and was not kept: {error}")
+        if verified:
+            _try_restore(part, timeout)
+        part.seek(0)
+        if file == "-":
+            _copy_out(part)
+        elif remote:
+            saved = remote.put(part)
+            say(f"Stored {saved}")
+        else:
+            _keep(part, path(file))
+    _confirm(cluster)
+    if remote:
+        for old in remote.prune(saved, keep=keep, days=keep_days):
+            say(f"Deleted {old}")
+    if output is Output.json and file != "-":
+        emit_json(_document(found))
+    else:
+        say(f"Saved and verified snapshot to index {found.meta.index}")
+
+
+def _confirm(cluster: Cluster) -> None:
+    """Report the stored backup to the cluster. A failure is only a warning, because the backup exists."""
+    try:
+        replace(cluster, timeout_s=_CONFIRM_S).ask(lambda kv: kv.confirm_snapshot())
+    except KvnodeError as error:
+        if type(error) is BadRequest:
+            return  # Consul and older releases do not have the route
+        say(
+            f"Warning: the snapshot was saved, but its time was not recorded for monitoring: {error}"
+        )
+
+
+@app.command("inspect")
+def inspect(
+    file: Annotated[
+        str, typer.Argument(help="The archive; - reads it from stdin, s3://bucket/… from S3.")
+    ],
+    output: OutputOption = Output.text,
+    timeout: TransferTimeout = _TRANSFER_S,
+) -> None:
+    """Check an archive, and print what is in it. Exit code 1 when it could not be restored.
+
+    Examples: kvnode snapshot inspect backup.snap · kvnode snapshot inspect --output json backup.snap
+    """
+    with _opened(file, timeout) as archive:
+        found = _examined(archive, file)
+    if output is Output.json:
+        emit_json(_document(found))
+        return
+    meta = found.meta
+    for name, value in (
+        ("ID", meta.snapshot_id),
+        ("Size", found.size),
+        ("Index", meta.index),
+        ("Term", meta.term),
+        ("Version", meta.version),
+    ):
+        emit(f"{name:<13}{value}\n".encode())
+    emit(b"\n")
+    rows = [[row[name] for name in ("type", "count", "bytes")] for row in _kinds(found)]
+    emit_table(("Type", "Count", "Bytes"), rows)
+
+
+@app.command("verify")
+def verify(
+    file: Annotated[str, typer.Argument(help="The archive; as for inspect.")],
+    restore: Annotated[
+        bool,
+        typer.Option(
+            "--restore",
+            help="Also restore it into a throw-away cluster on this machine, and compare all keys.",
+        ),
+    ] = False,
+    output: OutputOption = Output.text,
+    timeout: TransferTimeout = _TRANSFER_S,
+) -> None:
+    """Check an archive to its last byte, without a cluster. Exit code 1 when it could not be restored.
+
+    Examples: kvnode snapshot verify backup.snap · kvnode snapshot verify --restore s3://backups/kvnode/
+    """
+    with _opened(file, timeout) as archive:
+        found = _examined(archive, file)
+        say(
+            f"Sound: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
+        )
+        for one in (*found.loaded.omissions, *found.loaded.acls.omissions):
+            say(f"a restore would have {Skipped(*one)}")
+        if restore:
+            _try_restore(archive, timeout)
+    if output is Output.json:
+        emit_json(_document(found) | {"trial_restore": restore})
+
+
+def _try_restore(archive: IO[bytes], timeout: float) -> None:
+    from kvnode.cli.children.trial_restore import try_restore
+
+    count = try_restore(archive, timeout)
+    say(f"Restored into a throw-away cluster: {count} keys are the same")
+
+
+@app.command("restore")
+def restore(
+    cluster: Cluster,
+    file: Annotated[
+        str, typer.Argument(help="The archive, of kvnode or of Consul; as for inspect.")
+    ],
+    once: Annotated[
+        bool,
+        typer.Option(
+            "--once",
+            help="Restore only if the cluster has no keys; the key kvnode/restored then names the archive.",
+        ),
+    ] = False,
+    replace_acls: Annotated[
+        bool,
+        typer.Option(
+            "--replace-acls",
+            help="Also replace all tokens, policies, roles, auth methods and binding rules.",
+        ),
+    ] = False,
+    bump_index: Annotated[
+        int,
+        typer.Option(
+            "--bump-index",
+            min=0,
+            help="Continue this far above the archive's index, to cover fencing tokens issued after it.",
+        ),
+    ] = 0,
+    output: OutputOption = Output.text,
+    timeout: TransferTimeout = _TRANSFER_S,
+) -> None:
+    """Replace keys, sessions, catalog and prepared queries with an archive's. This cannot be undone.
+
+    The archive is verified before it is sent. All nodes switch to the restored state at one index, or keep
+    the old state. Agents keep their services, and a cluster that has ACLs keeps them unless --replace-acls
+    is given. Exits with 3 if the archive was restored, but some records were skipped.
+
+    Examples: kvnode snapshot restore backup.snap · kvnode snapshot restore --replace-acls backup.snap
+    """
+    reports: list[RestoreReport] = []
+    with _opened(file, timeout) as archive:
+        loaded = _examined(archive, file).loaded
+        size = archive.seek(0, os.SEEK_END)
+        with progress("restoring", size, in_bytes=True) as advance:
+            cluster.ask(
+                lambda kv: kv.restore_snapshot(
+                    archive,
+                    size,
+                    progress=advance,
+                    once=file.rstrip("/").rpartition("/")[2] if once else None,
+                    timeout_s=timeout,
+                    replace_acls=replace_acls,
+                    bump_index=bump_index,
+                    on_report=reports.append,
+                )
+            )
+    (report,) = reports
+    if report.atomic is None:  # an older server, which skips at least these records
+        known = tuple(Skipped(*one) for one in loaded.omissions)
+        report = replace(report, skipped=report.skipped + known)
+    if output is Output.json:
+        emit_json(asdict(report) | {"keys": loaded.keys, "sessions": loaded.sessions})
+    else:
+        _print_report(report, loaded)
+    if report.skipped:
+        count = sum(one.count for one in report.skipped)
+        fail(f"the archive was restored, but {count} of its records were skipped", code=_INCOMPLETE)
+
+
+_INCOMPLETE: Final = 3
+"""The exit code of a restore that took effect without some records."""
+_ACL_MESSAGES: Final = {
+    "kept": "The cluster kept its own ACLs; --replace-acls restores the archive's",
+    "restored": "The archive's ACLs were restored",
+    "replaced": "The archive's ACLs replaced the cluster's",
+}
+
+
+def _print_report(report: RestoreReport, loaded: Loaded) -> None:
+    say(f"Restored snapshot: {loaded.keys} keys, {loaded.sessions} sessions")
+    if report.acls in _ACL_MESSAGES:
+        say(_ACL_MESSAGES[report.acls])
+    if internal := sorted(set(loaded.skipped) - {one.kind for one in loaded.omissions}):
+        say(f"Consul's internal records are not needed: {', '.join(internal)}")
+    if loaded.released:
+        say(
+            f"warning: {loaded.released} locks were released, because the archive lacks their sessions"
+        )
+    for warning in report.warnings:
+        say(f"warning: {warning}")
+    for skipped in report.skipped:
+        say(str(skipped))
+
+
+@contextmanager
+def _opened(file: str, timeout: float) -> Iterator[IO[bytes]]:
+    """Open an archive; one in S3 is copied to a temporary file first."""
+    if not file.startswith(SCHEME):
+        with opened(file) as archive:
+            yield archive
+        return
+    remote = Archives(file, timeout)
+    with tempfile.TemporaryFile() as copy:
+        say(f"Read {remote.get(copy)}")
+        copy.seek(0)
+        yield copy
+
+
+def _kinds(found: Inspected) -> list[dict[str, object]]:
+    return [
+        {
+            "type": NAMES.get(kind, f"type {kind}"),
+            "count": count,
+            "bytes": found.bytes[kind],
+            "restored": kind not in _NOT_RESTORED and NAMES.get(kind) not in found.loaded.skipped,
+        }
+        for kind, count in found.counts.most_common()
+    ]
+
+
+_NOT_RESTORED: Final = frozenset({5, 16})
+"""Records that a restore does not take over: tombstones and indexes of tables."""
+
+
+def _document(found: Inspected) -> dict[str, object]:
+    meta = found.meta
+    return {
+        "id": meta.snapshot_id,
+        "size": found.size,
+        "index": meta.index,
+        "term": meta.term,
+        "version": meta.version,
+        "keys": found.loaded.keys,
+        "sessions": found.loaded.sessions,
+        "records": _kinds(found),
+    }
+
+
+def _examined(archive: IO[bytes], file: str) -> Inspected:
+    try:
+        return examine(archive)
+    except BadArchive as error:
+        shown = "standard input" if file == "-" else file
+        fail(f"{shown}: {error}{_spoilt(archive)}")
+
+
+def _spoilt(archive: IO[bytes]) -> str:
+    """Say what a program on the way has made of an archive, if that is known."""
+    archive.seek(0)
+    start = archive.read(512)
+    if start.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE)):
+        return "; it was saved as text, as PowerShell's > does: give kvnode snapshot save the name"
+    return "; it was unpacked: gzip packs it again" if start[257:262] == b"ustar" else ""
+
+
+@contextmanager
+def _whole_file(directory: str | None) -> Iterator[IO[bytes]]:
+    """Make a temporary file, which is removed unless ``_keep`` gives it a name."""
+    try:
+        part = tempfile.NamedTemporaryFile(  # noqa: SIM115  # it may be renamed before it is closed
+            dir=directory, prefix=".snapshot-", delete=False
+        )
+    except OSError as error:
+        fail(f"cannot write to {directory or tempfile.gettempdir()}: {error.strerror or error}")
+    try:
+        with part:
+            yield part.file
+    except OSError as error:
+        fail(f"cannot write the snapshot: {error.strerror or error}")
+    finally:
+        with suppress(FileNotFoundError):
+            os.unlink(part.name)
+
+
+def _copy_out(part: IO[bytes]) -> None:
+    try:
+        shutil.copyfileobj(part, sys.stdout.buffer)
+        sys.stdout.buffer.flush()
+    except OSError as error:  # the reader has received half an archive
+        stop_output()
+        fail(f"not all of the snapshot could be written: {error.strerror}")
+
+
+def _keep(part: IO[bytes], file: Path) -> None:
+    """Give a complete file its name, durably. Its mode is 0600: it may hold secrets."""
+    os.fsync(part.fileno())
+    os.rename(part.name, file)
+    directory = os.open(file.resolve().parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

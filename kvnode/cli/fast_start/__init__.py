@@ -1,0 +1,3 @@
+"""Runs the simple forms of frequent commands without importing typer or aiohttp, so that they start
+quickly.
+"""

@@ -1,0 +1,89 @@
+"""Goes on with a request whose first attempt had another end than the usual one.
+
+The client decides what becomes of it, as if it had made that attempt itself: what is said, whether and where
+it is sent again, and that a write is executed once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+
+from multidict import CIMultiDict
+
+from kvnode.cli.fast_start.request import CONNECT_S, Answer, Failure, Request
+from kvnode.cli.streams import say
+from kvnode.client.requester import Requester
+from kvnode.client.routes import Outgoing, Reply
+from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
+
+
+def go_on(request: Request, first: Answer | Failure) -> Answer:
+    """Return an answer that is no error.
+
+    Raises:
+        KvnodeError: As the client does.
+    """
+    left_s = request.deadline - time.monotonic()
+    if isinstance(first, Answer) and b"No cluster leader" in first.body and sys.stderr.isatty():
+        say(f"kvnode: No cluster leader; trying for {left_s:.0f} s more")
+
+    async def ask() -> Reply:
+        requester = _Requester(request, first)
+        is_read = request.method == "GET"
+        try:
+            return await requester.ask(
+                request.method,
+                request.path,
+                request.query,
+                body=request.body,
+                safe=is_read,
+                once=not is_read,
+                missing_is_an_answer=is_read,
+                deadline=asyncio.get_running_loop().time() + left_s,
+            )
+        finally:
+            await requester.close()
+
+    return Answer(*asyncio.run(ask()))
+
+
+class _Requester(Requester):
+    """The client's, which takes the first attempt for its own."""
+
+    def __init__(self, request: Request, first: Answer | Failure) -> None:
+        super().__init__(
+            request.target.addresses,
+            timeout_s=request.target.timeout_s,
+            connect_timeout_s=CONNECT_S,
+            patient=False,
+            tls=request.target.tls,
+            idempotent=True,
+            token=request.target.token,
+        )
+        self.be_plain()
+        self._key = request.key
+        self._first: Answer | Failure | None = first
+
+    async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
+        first, self._first = self._first, None
+        if isinstance(first, Answer):
+            return Reply(first.status, CIMultiDict(first.headers.items()), first.body)
+        if first is not None and (error := _explained(first, str(request.url.origin()))):
+            raise error
+        if "Idempotency-Key" in request.headers:
+            request = request._replace(headers={"Idempotency-Key": self._key})
+        return await super()._once(request, timeout_s)
+
+
+def _explained(failure: Failure, url: str) -> KvnodeError | None:
+    """Return the client's error; None: it may find out by itself, for nothing was sent."""
+    if isinstance(failure.error, TimeoutError):
+        if failure.connected:
+            return Timeout(f"{url}: no answer in time", took_effect="unknown")
+        return PeerUnreachable(f"{url}: cannot connect in time", took_effect="no")
+    if failure.connected:
+        why = f"{url}: the connection broke: {failure.error}"
+        return PeerUnreachable(why, took_effect="unknown")
+    return None

@@ -1,0 +1,145 @@
+"""Reads keys, and waits until any of them is different."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from kvnode.cli.output import say
+from kvnode.client import KvnodeClient, KVPair
+from kvnode.client.origin import number_in
+from kvnode.client.results import parse_pairs
+from kvnode.client.routes import kv_path
+from kvnode.errors import KvnodeError, NotNow, PermissionDenied
+from kvnode.net.backoff import Backoff
+
+WAIT_S: Final = 60.0
+SETTLE_S: Final = 0.5
+"""Changes that follow each other within this time are one."""
+SETTLE_MAX_S: Final = 5.0
+"""After so long they are told, even if more are coming."""
+
+
+def end_by_signal() -> None:
+    """Let SIGTERM end this process with code 0: a container's first process is not ended by it otherwise."""
+    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
+
+
+class Place(NamedTuple):
+    """One key, or all that begin with a prefix."""
+
+    name: str
+    is_prefix: bool
+
+
+class _State(NamedTuple):
+    pairs: Sequence[KVPair]
+    at: int
+    """Index of the answer."""
+
+    def values(self) -> dict[str, bytes]:
+        return {pair.key: pair.value for pair in self.pairs}
+
+
+class Follower:
+    """Keeps the last state of what was read, also while no node answers.
+
+    Args:
+        kv: Whom to ask.
+        lasting: Ask until there is an answer; else a failure is raised.
+    """
+
+    def __init__(self, kv: KvnodeClient, *, lasting: bool) -> None:
+        self._kv = kv
+        self._lasting = lasting
+        self._known: dict[Place, _State] = {}
+        self._backoff = Backoff(0.2, 5.0)
+        self._is_answered = True
+        self._is_watching = False
+        """True once the caller has a state to keep. From then on a denied read is retried too."""
+
+    @property
+    def has_read(self) -> bool:
+        """Whether there is anything that can change."""
+        return bool(self._known)
+
+    def known(self, place: Place) -> Sequence[KVPair] | None:
+        """Return what ``pairs`` would, if nobody has to be asked for it."""
+        state = self._known.get(place)
+        return None if state is None else state.pairs
+
+    async def pairs(self, place: Place) -> Sequence[KVPair]:
+        """Return what is there, as it was read last.
+
+        Raises:
+            KvnodeError: It was never read, and cannot be.
+        """
+        while place not in self._known:
+            try:
+                self._known[place] = await self._ask(place)
+            except (NotNow, PermissionDenied) as error:
+                if not (self._lasting if isinstance(error, NotNow) else self._is_watching):
+                    raise
+                await self._pause(error)
+        return self._known[place].pairs
+
+    async def changed(self) -> None:
+        """Wait until a value of what was read is different, or a key is new or gone.
+
+        A burst of changes ends first. After an error it is tried again for ever.
+        """
+        self._is_watching = True
+        loop = asyncio.get_running_loop()
+        while not await self._is_different(WAIT_S):
+            pass
+        latest = loop.time() + SETTLE_MAX_S
+        while await self._is_different(SETTLE_S) and loop.time() < latest:
+            pass
+
+    async def _is_different(self, wait_s: float) -> bool:
+        """Wait for an answer that is another one than before, about ``wait_s`` at most."""
+        if not self._known:
+            await asyncio.sleep(wait_s)
+            return False
+        tasks = {
+            asyncio.create_task(self._ask(place, state.at, wait_s)): place
+            for place, state in self._known.items()
+        }
+        is_different = False
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                state, place = task.result(), tasks[task]
+                is_different |= state.values() != self._known[place].values()
+                self._known[place] = state
+        except KvnodeError as error:
+            await self._pause(error)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        return is_different
+
+    async def _ask(self, place: Place, index: int | None = None, wait_s: float = 0) -> _State:
+        query = [("recurse", "")] if place.is_prefix else []
+        if index is not None:
+            query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
+        reply = await self._kv.requester.ask(
+            "GET", kv_path(place.name), query, safe=True, wait_s=wait_s,
+            missing_is_an_answer=True,
+        )  # fmt: skip
+        if not self._is_answered:
+            say("there are answers again")
+        self._is_answered = True
+        self._backoff.reset()
+        # With index 0 the server would not wait.
+        return _State(parse_pairs(reply.items), max(1, number_in(reply.headers, "X-Consul-Index")))
+
+    async def _pause(self, error: KvnodeError) -> None:
+        if self._is_answered:
+            say(f"kvnode: {error}; trying again, with the last state until then")
+        self._is_answered = False
+        await asyncio.sleep(self._backoff.next())

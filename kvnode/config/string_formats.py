@@ -1,0 +1,158 @@
+"""Checks texts by what they are: a path, a host, an address and so on, see ``Setting.form``."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+
+from kvnode.config.declaration import Setting
+from kvnode.config.interfaces import own_address
+from kvnode.errors import SettingError
+from kvnode.net.addresses import parse_address
+from kvnode.text.decoding import parse_duration_s, trim
+
+_TEXT_CHARACTERS_MAX = 512
+"""Of a name or an address: peers refuse longer ones."""
+_UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_URL = re.compile(r"https?://[^\s/]+(/\S*)?", re.IGNORECASE)
+_KEY = re.compile(r"[a-zA-Z0-9_-]+")
+_ORIGIN = re.compile(r"([a-z][a-z0-9+.-]*)://([a-z0-9._-]+|\[[0-9a-f:.]+\])(:\d+)?/?")
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}
+_HEADER = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+): *([ -~]*)")
+_RESERVED_HEADERS = frozenset({"connection", "content-length", "content-type", "transfer-encoding"})
+_KEY_CHARACTERS_MAX = 128
+_VALUE_CHARACTERS_MAX = 512
+
+
+def formed(setting: Setting, raw: str, where: str) -> str:
+    """Trim a text and check it against the setting's form.
+
+    Raises:
+        SettingError: It does not fit. The message begins with ``where`` and names the value.
+    """
+    if setting.form == "whole":
+        return raw
+    text = trim(raw)
+    if text.startswith("{{") and setting.form in ("host", "hosts", "address"):
+        return own_address(text, where)
+    if setting.form == "path":
+        if raw != text and os.path.lexists(raw):
+            return raw  # a file's name may well end in a space
+        if any(character < " " for character in text):
+            raise SettingError(f"{where}: {raw!r} has a line end or a control character inside")
+        # A shell leaves the ~ of --data-dir=~/data alone.
+        return text if os.path.lexists(text) else os.path.expanduser(text)
+    if setting.form == "header":
+        return _header(text, where)
+    if setting.form == "pair":
+        _check_pair(text, where)
+    elif setting.form == "ttl":
+        _check_ttl(text, where)
+    elif len(text) > _TEXT_CHARACTERS_MAX:
+        raise SettingError(
+            f"{where}: {text[:40]!r}… has {len(text)} characters, at most "
+            f"{_TEXT_CHARACTERS_MAX} are taken"
+        )
+    if not is_unicode(text):
+        raise SettingError(f"{where}: {raw!r} is no UTF-8 text")
+    if not text.isprintable():
+        raise SettingError(f"{where}: {raw!r} has a line end or an invisible character inside")
+    if setting.form == "url":
+        return _url(text, where)
+    if setting.form == "uuid":
+        return _uuid(text, where)
+    if setting.form == "cidr":
+        return _cidr(text, where)
+    if setting.form == "origin":
+        return _origin(text, where)
+    if setting.form == "endpoint" and not text.startswith("/"):
+        raise SettingError(f"{where}: {text!r} must start with a slash, like /v1/acl")
+    if setting.form == "hosts":
+        for part in re.split(r"[,\s]+", text):
+            _check_address(part, setting.form, where)
+    elif setting.form in ("host", "address"):
+        _check_address(text, setting.form, where)
+    return text
+
+
+def is_unicode(text: str) -> bool:
+    """Whether a variable or an argument was UTF-8; Python keeps other bytes as lone surrogates."""
+    return not any("\ud800" <= character <= "\udfff" for character in text)
+
+
+def _check_address(text: str, form: str, where: str) -> None:
+    if not text or (text == "*" and form != "address"):
+        return
+    if text.startswith("unix:"):
+        raise SettingError(f"{where}: {text!r} is a Unix socket, and only TCP is served")
+    try:
+        address = parse_address(text, 0)
+    except ValueError as error:
+        raise SettingError(f"{where}: {error}") from error
+    if form != "address" and text.strip("[]") != address.host:
+        raise SettingError(f"{where}: {text!r} has a port, which is a setting of its own")
+
+
+def _url(text: str, where: str) -> str:
+    if text and not _URL.fullmatch(text):
+        raise SettingError(f"{where}: {text!r} is no address that begins with http:// or https://")
+    return text
+
+
+def _uuid(text: str, where: str) -> str:
+    if text and not _UUID.fullmatch(text):
+        raise SettingError(f"{where}: {text!r} is no UUID")
+    return text.lower()
+
+
+def _cidr(text: str, where: str) -> str:
+    try:
+        return str(ipaddress.ip_network(text, strict=False))
+    except ValueError:
+        raise SettingError(f"{where}: {text!r} is not a network such as 10.0.0.0/8") from None
+
+
+def _origin(text: str, where: str) -> str:
+    """Return an origin as browsers send it: in lower case, without a default port or a path."""
+    if text == "*":
+        return text
+    match = _ORIGIN.fullmatch(text.lower())
+    if match is None:
+        raise SettingError(f"{where}: {text!r} is not an origin such as https://admin.example.com")
+    scheme, host, port = match.groups("")
+    return f"{scheme}://{host}{'' if port == _DEFAULT_PORTS.get(scheme) else port}"
+
+
+def _header(text: str, where: str) -> str:
+    match = _HEADER.fullmatch(text)
+    if match is None:
+        raise SettingError(
+            f"{where}: {text!r} is not a header in ASCII such as X-Frame-Options:DENY"
+        )
+    if match[1].lower() in _RESERVED_HEADERS:
+        raise SettingError(f"{where}: {match[1]} is set by the server and cannot be configured")
+    return f"{match[1]}:{match[2]}"
+
+
+def _check_pair(text: str, where: str) -> None:
+    """Apply Consul's rules, since clients use these pairs in queries."""
+    key, colon, value = text.partition(":")
+    if not colon or not _KEY.fullmatch(key) or key.startswith("consul-"):
+        raise SettingError(
+            f"{where}: {text!r} is no key:value with a key of letters, digits, - and _ that does not begin "
+            "with consul-"
+        )
+    if len(key) > _KEY_CHARACTERS_MAX or len(value) > _VALUE_CHARACTERS_MAX:
+        most = f"{_KEY_CHARACTERS_MAX} characters and a value of {_VALUE_CHARACTERS_MAX}"
+        raise SettingError(f"{where}: {text[:40]!r}… is too long; a key has at most {most}")
+
+
+def _check_ttl(text: str, where: str) -> None:
+    name, _, duration = text.rpartition(":")
+    try:
+        is_ttl = bool(name) and parse_duration_s(duration) >= 0
+    except ValueError:
+        is_ttl = False
+    if not is_ttl:
+        raise SettingError(f"{where}: {text!r} is no name:duration such as web:10s")

@@ -1,0 +1,81 @@
+"""Stored keys, their revisions, and sessions as JSON.
+
+A key's is built by hand: this is the hottest text of the node.
+"""
+
+from __future__ import annotations
+
+from binascii import b2a_base64
+from typing import Final
+
+from kvnode.gocompat.go_text import format_duration
+from kvnode.http.messages import dump_json, json_string
+from kvnode.store.commands.history import Revisions
+from kvnode.store.encoding.records import DELETE, Cause, KVPair, Session
+
+
+def entry_json(pair: KVPair) -> bytes:
+    """Encode one entry; the order of the members is part of the contract."""
+    key, value, flags, create_index, modify_index, lock_index, session = pair
+    encoded = b'"%b"' % b2a_base64(value, newline=False) if value else b"null"
+    holder = b'"Session":"%b",' % session.encode() if session else b""
+    return (
+        b'{"LockIndex":%d,"Key":%b,"Flags":%d,"Value":%b,%b"CreateIndex":%d,"ModifyIndex":%d}'
+        % (lock_index, json_string(key), flags, encoded, holder, create_index, modify_index)
+    )
+
+
+def timed_entry_json(pair: KVPair, ttl: tuple[int, int] | None) -> bytes:
+    """Encode one entry for who asked for its time to live: two more members, if it has one.
+
+    ``ttl``: the index at which its time began, and nanoseconds.
+    """
+    entry = entry_json(pair)
+    if ttl is None:
+        return entry
+    since, ttl_ns = ttl
+    return b'%b,"TTL":"%b","TTLIndex":%d}' % (entry[:-1], format_duration(ttl_ns).encode(), since)
+
+
+def session_json(session: Session) -> bytes:
+    """Encode one session; the order of the members is part of the contract."""
+    services = [{"ID": name, "Namespace": space} for name, space in session.service_checks]
+    return dump_json(
+        {
+            "ID": session.session_id,
+            "Name": session.name,
+            "Node": session.node,
+            "LockDelay": session.lock_delay_ns,
+            "Behavior": "delete" if session.behavior == DELETE else "release",
+            "TTL": session.ttl,
+            "NodeChecks": session.node_checks,
+            "ServiceChecks": services or None,
+            "CreateIndex": session.create_index,
+            "ModifyIndex": session.modify_index,
+        }
+    )
+
+
+_CAUSES: Final = {
+    int(cause): cause.name.lower().replace("_", "-").encode("ascii") for cause in Cause
+}
+
+
+def cause_json(cause: int) -> bytes:
+    """Return what did it as a JSON string, such as ``"delete-tree"``; null: not known any more."""
+    if not cause:
+        return b"null"
+    return b'"%b"' % _CAUSES.get(cause, b"other")
+
+
+def pair_json(pair: KVPair | None) -> bytes:
+    """Return an entry as a read would give it, or null."""
+    return b"null" if pair is None else entry_json(pair)
+
+
+def revisions_json(revisions: Revisions) -> bytes:
+    """Return revisions as a JSON array, the newest first."""
+    return b"[%b]" % b",".join(
+        b'{"Index":%d,"By":%b,"Entry":%b}' % (index, cause_json(cause), pair_json(pair))
+        for index, cause, pair in revisions.found
+    )

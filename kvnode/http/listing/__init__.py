@@ -1,0 +1,1 @@
+"""Builds long list responses in steps, and caches them."""

@@ -1,0 +1,131 @@
+"""Lists of keys and entries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, NamedTuple
+
+from kvnode.acl.filtered_store import reads_any_below
+from kvnode.http.kv_serializers import entry_json, timed_entry_json
+from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
+from kvnode.http.messages import json_string
+from kvnode.store.encoding.records import decode_key, ttl_of
+from kvnode.store.paging import Page
+from kvnode.store.store import Moment, Store
+from kvnode.store.view import View, Visitor
+
+Encoder = Callable[[bytes, bytes], bytes]
+"""From a row, name and record, to an item of the list."""
+
+_WHOLE = Page()
+UNREADABLE: Final = "unreadable"
+"""``Listed.summary`` if the token may read no key under the prefix."""
+
+
+class Wanted(NamedTuple):
+    """What to list."""
+
+    prefix: bytes
+    entries: bool
+    """Entries, or only names."""
+    separator: bytes
+    """Names are cut behind it; empty: they are not cut."""
+    pretty: bool
+    ttl: bool = False
+    """Entries tell how long they live."""
+    page: Page | None = None
+    """Not all of it."""
+    counted: bool = False
+    """Of the page, only how many names it has."""
+
+    def moment(self, store: Store) -> Moment:
+        """See ``lists.Question``: any write may change a list of keys."""
+        return store.moment
+
+    def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:
+        """See ``lists.Question``."""
+        layout = PRETTY_ARRAY if self.pretty else ARRAY
+        body = Body(bytes_max, layout, "ask for a longer prefix, or for pages with ?limit")
+        # A list may start after an ACL change, so this must use the rules of its own view.
+        if not reads_any_below(view, self.prefix):
+            body.summary = UNREADABLE
+        if self.page is not None:
+            return body, self._walk_page(view, body, self.page)
+        if self.entries:
+            return body, view.walk(self.prefix, partial(_add, self._encoder(), body.add))
+        return body, view.walk(self.prefix, _names(self, body))
+
+    def _encoder(self) -> Encoder:
+        if not self.entries:
+            return lambda raw, _record: json_string(raw[1:])
+        if self.ttl:
+            return lambda raw, record: timed_entry_json(decode_key(raw, record), ttl_of(record))
+        return lambda raw, record: entry_json(decode_key(raw, record))
+
+    def _walk_page(self, view: View, body: Body, page: Page) -> Iterator[int]:
+        separator = b"" if self.entries else self.separator
+        index, count = view.meta.kv_index, view.meta.count
+        is_known = count >= 0  # else some keys are hidden
+        if self.counted and is_known and page == _WHOLE and not self.prefix and not separator:
+            body.layout = body.layout._replace(empty=b"%d" % count)  # the store counts as it goes
+            yield index
+            return
+        walk = view.page(self.prefix, separator, page)
+        encode = self._encoder()
+        count = 0
+
+        def take(raw: bytes, record: bytes) -> bool:
+            """Add an item to the page, or end the page before it: the next one begins with it."""
+            nonlocal count
+            count += 1
+            if not self.counted:
+                item = encode(raw, record)
+                if not body.has_room(item):
+                    return False
+                body.add(item)
+            return True
+
+        for _ in walk.steps(take):
+            yield index
+        if self.counted:
+            body.layout = body.layout._replace(empty=b"%d" % count)
+        body.next_after = walk.next_after
+        yield index
+
+
+class IndexOf(NamedTuple):
+    """Only the index that a list of a prefix has: to find it takes reading every key there."""
+
+    prefix: bytes
+
+    def moment(self, store: Store) -> Moment:
+        """See ``lists.Question``."""
+        return store.moment
+
+    def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:
+        """See ``lists.Question``."""
+        return Body(bytes_max, ARRAY, ""), view.walk(self.prefix, lambda _raw, _record: None)
+
+
+def _add(encode: Encoder, add: Callable[[bytes], None], raw: bytes, record: bytes) -> None:
+    add(encode(raw, record))
+
+
+def _names(wanted: Wanted, body: Body) -> Visitor:
+    """Return what adds each name once, cut behind the separator."""
+    separator, cut_from = wanted.separator, len(wanted.prefix) + 1
+    last: bytes | None = None
+    """The last name that was cut: what lies under it stands together, so comparing is enough."""
+
+    def visit(raw: bytes, _record: bytes) -> None:
+        nonlocal last
+        if separator:
+            if last is not None and raw.startswith(last):
+                return
+            at = raw.find(separator, cut_from)
+            if at >= 0:
+                last = raw = raw[: at + len(separator)]
+        body.add(json_string(raw[1:]))
+
+    return visit

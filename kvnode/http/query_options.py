@@ -1,0 +1,174 @@
+"""The query options that every read under ``/v1`` shares."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import NamedTuple
+
+from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
+from kvnode.http.query_string import parse_query
+from kvnode.net.api_error import Refusal
+from kvnode.replica.facade import Consistency
+
+_ENTERPRISE_HEADERS = (("X-Consul-Namespace", "Namespaces"), ("X-Consul-Partition", "Partitions"))
+WAIT_DEFAULT_S = 300.0
+WAIT_MAX_S = 600.0
+_CACHED_QUERY_BYTES_MAX = 128
+
+
+class Options(NamedTuple):
+    """A parsed query string."""
+
+    values: dict[str, list[str]]
+    """All pairs. Shared between requests: never change it."""
+    consistency: Consistency
+    effective: bytes
+    """What ``X-Consul-Effective-Consistency`` says: ``leader``, ``consistent`` or ``stale``."""
+    max_stale_ms: float
+    """Stale answers may not be older than this; 0: any age will do."""
+    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    """Block until the read's index is above it; 0: answer at once."""
+    wait_s: float
+    pretty: bool
+    error: str = ""
+    """What is wrong with the options of a read; every other field is then a default."""
+    enterprise: str = ""
+    """What is wrong with an option that only Consul Enterprise has."""
+
+    def first(self, name: str) -> str | None:
+        """Return the first value of a parameter, or None when it is absent."""
+        found = self.values.get(name)
+        return found[0] if found else None
+
+    def number(self, name: str) -> int | None:
+        """Return a parameter that is a number, or None when it is absent.
+
+        Raises:
+            Refusal: It is no number from 0 to 2^64-1; with 500, as in Consul.
+        """
+        found = self.values.get(name)
+        if found is None:
+            return None
+        try:
+            return parse_uint(found[0])
+        except ValueError as error:
+            raise Refusal(500, str(error)) from error
+
+    def fresh(self) -> Options:
+        """Return the same for the leader's answer: a stale one was older than the client allows."""
+        return self._replace(consistency=Consistency.DEFAULT, effective=b"leader", max_stale_ms=0.0)
+
+    def judged(self) -> Options:
+        """Return the options, for a read.
+
+        Raises:
+            Refusal: One that says how to read makes no sense.
+        """
+        if self.error:
+            raise Refusal(400, self.error)
+        return self
+
+    def refuse_datacenter(self, datacenter: str) -> None:
+        """Judge which datacenter is meant.
+
+        Raises:
+            Refusal: Another one.
+        """
+        if (self.first("dc") or datacenter) != datacenter:
+            raise Refusal(500, "No path to datacenter")
+
+
+def parse_options(raw: bytes) -> Options:
+    """Parse a query string. Short ones are remembered: clients repeat a handful of them."""
+    if not raw:
+        return NO_OPTIONS
+    return _parse_cached(raw) if len(raw) <= _CACHED_QUERY_BYTES_MAX else _parse(raw)
+
+
+def _failed(values: dict[str, list[str]], message: str) -> Options:
+    return NO_OPTIONS._replace(values=values, error=message, enterprise=_enterprise(values))
+
+
+def _parse(raw: bytes) -> Options:
+    """Parse in Consul's order, so that of two mistakes the same one is reported."""
+    values = parse_query(raw)
+    stale = "stale" in values
+    max_stale_ms = 0.0
+    raw_max_stale = values.get("max_stale", [""])[0]
+    if raw_max_stale:
+        try:
+            max_stale_ms = max(0.0, parse_duration_ns(raw_max_stale) / 1e6)
+        except ValueError:
+            return _failed(values, f"Invalid max_stale value {quote(raw_max_stale)}")
+        stale = stale or max_stale_ms > 0
+    consistent = "consistent" in values
+    for name, present in (("stale", stale), ("cached", "cached" in values)):
+        if present and consistent:
+            return _failed(
+                values, f"Cannot specify ?{name} with ?consistent, conflicting semantics."
+            )
+    try:
+        wait_s = _wait_s(values.get("wait", [""])[0])
+    except ValueError:
+        return _failed(values, "Invalid wait time")
+    try:
+        index = parse_uint(values.get("index", [""])[0] or "0")
+    except ValueError:
+        return _failed(values, "Invalid index")
+    consistency, effective = Consistency.DEFAULT, b"leader"
+    if stale:
+        consistency, effective = Consistency.STALE, b"stale"
+    elif consistent:
+        consistency, effective = Consistency.CONSISTENT, b"consistent"
+    return Options(
+        values,
+        consistency,
+        effective,
+        max_stale_ms,
+        index,
+        wait_s,
+        "pretty" in values,
+        enterprise=_enterprise(values),
+    )
+
+
+def _enterprise(values: dict[str, list[str]]) -> str:
+    """Find namespaces and partitions; empty ones are fine."""
+    for name, feature in (("ns", "Namespaces are"), ("partition", "Partitions are")):
+        if values.get(name, [""])[0]:
+            return (
+                f'Bad request: Invalid query parameter: "{name}" - '
+                f"{feature} a Consul Enterprise feature"
+            )
+    return ""
+
+
+def refuse_namespace(headers: Mapping[str, str]) -> None:
+    """Reject a header that selects a namespace or a partition. ``Options.enterprise`` covers the query.
+
+    Raises:
+        Refusal: One of the two headers has a value.
+    """
+    for header, feature in _ENTERPRISE_HEADERS:
+        if headers.get(header):
+            reason = f"{feature} are a Consul Enterprise feature"
+            raise Refusal(400, f'Bad request: Invalid header: "{header}" - {reason}')
+
+
+def _wait_s(raw: str) -> float:
+    """Return the wait limit: absent, zero and negative mean the default."""
+    wait_s = parse_duration_ns(raw) / 1e9 if raw else 0.0
+    return min(wait_s, WAIT_MAX_S) if wait_s > 0 else WAIT_DEFAULT_S
+
+
+_parse_cached = lru_cache(maxsize=256)(_parse)
+NO_OPTIONS = Options({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
+"""What an empty query means."""
+LOCAL = NO_OPTIONS._replace(consistency=Consistency.STALE, effective=b"stale")
+"""This node's own state, as it is."""
+
+
+def secret_of(query: bytes, in_headers: str) -> str:
+    """Return the secret that a request shows: in its query before those in its headers, as in Consul."""
+    return (parse_options(query).first("token") if b"token=" in query else "") or in_headers

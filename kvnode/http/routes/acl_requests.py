@@ -1,0 +1,391 @@
+"""Decodes and validates the request bodies under ``/v1/acl``, with Consul's error messages."""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final, TypeVar
+
+from kvnode import limits
+from kvnode.acl import sizes
+from kvnode.acl.lookup import NameIndex, find_named, read_rules
+from kvnode.acl.models import KINDS, MANAGEMENT_ID, Grants, Policy, Role, Token
+from kvnode.acl.templates import ALLOWED_CHARACTERS, is_identity_name, template_variable
+from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
+from kvnode.http.operations import Request
+from kvnode.net.api_error import Refusal
+from kvnode.store.commands.acl import read_acl_row
+from kvnode.store.engine import Engine
+
+D = TypeVar("D", Policy, Role)
+
+_is_name: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}").fullmatch
+is_id: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
+_TTL_MIN_NS: Final = 60 * 10**9
+_TTL_MAX_NS: Final = 24 * 3600 * 10**9
+_ZERO_TIME: Final = datetime(1, 1, 1, tzinfo=UTC)
+"""Go's clients send this for a time that is not set."""
+
+_TENANCY: Final = {"Namespace": "Namespaces", "Partition": "Partitions"}
+_ECHOED: Final = "Hash CreateIndex ModifyIndex CreateTime Namespace Partition AuthMethod"
+"""Clients send these fields back as they received them."""
+_GRANTS: Final = "Policies ServiceIdentities NodeIdentities TemplatedPolicies"
+_FIELDS: Final = {
+    kind: frozenset(names.lower().split())
+    for kind, names in {
+        "Policy": f"{_ECHOED} ID Name Description Rules Datacenters",
+        "Role": f"{_ECHOED} {_GRANTS} ID Name Description",
+        "Token": f"{_ECHOED} {_GRANTS} Roles AccessorID SecretID Description Local ExpirationTime"
+        " ExpirationTTL",
+        "AuthMethod": f"{_ECHOED} Name Type DisplayName Description MaxTokenTTL TokenLocality Config",
+        "BindingRule": f"{_ECHOED} ID Description Selector BindType BindName BindVars",
+        "ServiceIdentity": "ServiceName Datacenters",
+        "NodeIdentity": "NodeName Datacenter",
+        "TemplatedPolicy": "TemplateName TemplateID TemplateVariables Datacenters",
+        "TemplatedPolicyVariables": "Name",
+        "Login": "AuthMethod BearerToken Meta Namespace Partition",
+        "Bootstrap": "BootstrapSecret",
+    }.items()
+}
+_ANONYMOUS_BODIES: Final = ("Login", "Bootstrap")
+"""A client can send these without a token."""
+
+
+def read_members(body: bytes, what: str) -> Members:
+    """Decode a body of the kind ``what``, such as ``Policy`` or ``Login``.
+
+    Raises:
+        Refusal: It is malformed or has an unknown field, which might have been meant as a restriction.
+    """
+    with decoding(what):
+        if what in _ANONYMOUS_BODIES:
+            limits.LOGIN_BODY.check(len(body))
+        return _object(load(body), "", what)
+
+
+def _object(value: Any, where: str, what: str) -> Members:
+    members = Members(value, where, f"structs.ACL{what}")
+    for name in value or ():
+        if name.lower() not in _FIELDS[what]:
+            raise ValueError(f"json: unknown field {quote(name[:256])}")
+    for name, feature in _TENANCY.items():
+        if members.text(name) not in ("", "default"):
+            problem = f"{feature} are a Consul Enterprise feature"
+            raise ValueError(f"json: unknown field {quote(name)} - {problem}")
+    return members
+
+
+def failed(what: str, error: ValueError) -> Refusal:
+    """Return the error for a body that cannot be decoded or exceeds a limit."""
+    return Refusal(400, f"Bad request: {what} decoding failed: {error}")
+
+
+@contextmanager
+def decoding(what: str) -> Iterator[None]:
+    """Turn a ``ValueError`` in the block into ``failed``."""
+    try:
+        yield
+    except ValueError as error:
+        raise failed(what, error) from error
+
+
+def limited_text(members: Members, name: str, limit: limits.Limit) -> str:
+    """Return a string field after checking its size."""
+    text = members.text(name)
+    limit.check_text(text)
+    return text
+
+
+def description_of(members: Members) -> str:
+    """Return the field ``Description`` after checking its size."""
+    return limited_text(members, "Description", limits.ACL_DESCRIPTION)
+
+
+def duration_ns(members: Members, name: str) -> int:
+    """Return a duration, given as a string or as a number of nanoseconds, or 0 if it is missing."""
+    value = members.get(name)
+    if not isinstance(value, int | float) or isinstance(value, bool):
+        return parse_duration_ns(members.text(name) or "0")
+    if not abs(value) <= INT64_MAX or 0 < abs(value) < 1:
+        raise ValueError(f'{name} is not a possible duration; write it as a string such as "5m"')
+    return int(value)
+
+
+def read_ahead(members: Members) -> None:
+    """Parse the rules of a policy body into the cache that ``read_policy`` uses. Any thread may call this."""
+    with suppress(ValueError):
+        read_rules(limited_text(members, "Rules", limits.POLICY_RULES))
+
+
+def read_policy(members: Members, engine: Engine, row_id: str) -> Policy:
+    """Build a policy from a body.
+
+    Raises:
+        Refusal: The body is not a valid policy.
+    """
+    name = _name(members, engine, Policy, row_id)
+    with decoding("Policy"):
+        rules = limited_text(members, "Rules", limits.POLICY_RULES)
+        policy = Policy(row_id, name, description_of(members), rules, _datacenters(members))
+    try:
+        problems = read_rules(rules).problems
+    except ValueError as error:
+        raise Refusal(500, str(error)) from error
+    if problems:
+        raise Refusal(500, problems[0])
+    return policy
+
+
+def read_role(members: Members, engine: Engine, row_id: str) -> Role:
+    """Build a role from a body.
+
+    Raises:
+        Refusal: The body is not a valid role.
+    """
+    name = _name(members, engine, Role, row_id)
+    with decoding("Role"):
+        role = Role(row_id, name, description_of(members), _grants(members, engine))
+        sizes.check_token(engine, Token("", "", roles=(row_id,)), role)
+    return role
+
+
+def check_name(what: str, name: str) -> None:
+    """Refuse what cannot be a name of a policy, a role or an auth method."""
+    if not name:
+        raise Refusal(500, f"Invalid {what}: no Name is set")
+    if not _is_name(name):
+        raise Refusal(500, f"Invalid {what}: invalid Name. {ALLOWED_CHARACTERS}")
+
+
+def _name(members: Members, engine: Engine, kind: type[D], row_id: str) -> str:
+    """Return the name of a policy or a role; no other one may have it."""
+    what = kind.__name__
+    try:
+        name = members.text("Name")
+    except ValueError as error:
+        raise failed(what, error) from error
+    check_name(what, name)
+    other = find_named(engine, kind, name)
+    if other is not None and other.row_id != row_id:
+        raise Refusal(500, f"Invalid {what}: A {what} with Name {quote(name)} already exists")
+    return name
+
+
+def read_token(members: Members, engine: Engine, former: Token) -> Token:
+    """Return ``former`` with the description and the rights that a body gives it.
+
+    Raises:
+        Refusal: The body is not a valid token.
+    """
+    with decoding("Token"):
+        if members.text("AuthMethod") not in ("", former.auth_method):
+            raise Refusal(500, "AuthMethod field is disallowed outside of Login")
+        token = former._replace(
+            roles=_links(members, "Roles", engine, Role),
+            description=description_of(members),
+            grants=_grants(members, engine),
+            local=members.boolean("Local"),
+        )
+        sizes.check_token(engine, token)
+    return token
+
+
+def read_expiry(members: Members, now: datetime) -> str:
+    """Return the expiration time of a new token as it is stored, or "" if it does not expire.
+
+    Raises:
+        Refusal: The lifetime is malformed, shorter than a minute, or longer than a day.
+    """
+    ttl_ns, at = _expiration(members)
+    if at is not None:
+        if ttl_ns:
+            raise Refusal(500, "Token Expiration TTL and Expiration Time cannot both be set")
+        if at < now:
+            raise Refusal(500, "ExpirationTime cannot be before CreateTime")
+        ttl_ns = (at - now) // timedelta(microseconds=1) * 1000
+    elif not ttl_ns:
+        return ""
+    if ttl_ns < 0:
+        raise Refusal(500, f"Token Expiration TTL '{format_duration(ttl_ns)}' should be > 0")
+    if not _TTL_MIN_NS <= ttl_ns <= _TTL_MAX_NS:
+        word, limit = ("less", _TTL_MIN_NS) if ttl_ns < _TTL_MIN_NS else ("more", _TTL_MAX_NS)
+        problem = f"ExpirationTime cannot be {word} than {format_duration(limit)} in the future"
+        raise Refusal(500, f"{problem} (was {format_duration(ttl_ns)})")
+    return stamp(now + timedelta(microseconds=ttl_ns // 1000))
+
+
+def check_expiry_unchanged(members: Members, token: Token) -> None:
+    """Reject an update that sets another expiration time, as Consul does. Omitting it keeps it."""
+    ttl_ns, at = _expiration(members)
+    current = datetime.fromisoformat(token.expires) if token.expires else None
+    if ttl_ns or at not in (None, current):
+        raise Refusal(500, f"Cannot change expiration time of {token.row_id}")
+
+
+def read_clone_description(members: Members) -> str:
+    """Return the description for a clone.
+
+    Raises:
+        Refusal: The body sets a field that a clone takes from the original.
+    """
+    ttl_ns, at = _expiration(members)
+    given = {"ExpirationTTL": ttl_ns, "ExpirationTime": at}
+    given |= {name: members.get(name) for name in (*_GRANTS.split(), "Roles", "SecretID", "Local")}
+    with decoding("Token"):
+        for name, value in given.items():
+            if value:
+                raise ValueError(f"{name} cannot be set when cloning; only Description can")
+        return description_of(members)
+
+
+def _expiration(members: Members) -> tuple[int, datetime | None]:
+    """Return ``ExpirationTTL`` in nanoseconds, and ``ExpirationTime`` if it is set."""
+    with decoding("Token"):
+        text = limited_text(members, "ExpirationTime", limits.ACL_NAME)
+        at = datetime.fromisoformat(text) if text else _ZERO_TIME
+        if at.tzinfo is None:
+            raise ValueError("ExpirationTime has no time zone")
+        return duration_ns(members, "ExpirationTTL"), None if at == _ZERO_TIME else at
+
+
+def stamp(at: datetime) -> str:
+    """Write a time as Go does."""
+    return at.astimezone(UTC).isoformat().replace("+00:00", "Z")
+
+
+def _objects(members: Members, name: str, what: str) -> list[Members]:
+    items = members.typed(name, list, f"[]structs.ACL{name}") or ()
+    limits.ACL_LINKS.check(len(items))
+    return [_object(item, f".{name}", what) for item in items]
+
+
+def _datacenters(members: Members) -> tuple[str, ...]:
+    limits.ACL_DATACENTERS.check(len(members.typed("Datacenters", list, "[]string") or ()))
+    names = members.texts("Datacenters", "string")
+    for name in names:
+        limits.ACL_NAME.check_text(name)
+    return names
+
+
+def _grants(members: Members, engine: Engine) -> Grants:
+    policies = _links(members, "Policies", engine, Policy)
+    services = _objects(members, "ServiceIdentities", "ServiceIdentity")
+    nodes = _objects(members, "NodeIdentities", "NodeIdentity")
+    templates = _objects(members, "TemplatedPolicies", "TemplatedPolicy")
+    lists = [item.typed("Datacenters", list, "[]string") or () for item in services + templates]
+    limits.IDENTITY_DATACENTERS.check(sum(map(len, lists)))
+    return Grants(
+        policies,
+        tuple(map(_service_identity, services)),
+        tuple(map(_node_identity, nodes)),
+        tuple(dict.fromkeys(map(_templated_policy, templates))),
+    )
+
+
+def _service_identity(item: Members) -> tuple[str, ...]:
+    name = limited_text(item, "ServiceName", limits.ACL_NAME)
+    if not name:
+        raise Refusal(500, "Service identity is missing the service name field on this token")
+    if not is_identity_name(name):
+        problem = f"Service identity {quote(name)} has an invalid name"
+        raise Refusal(500, f"{problem}. {ALLOWED_CHARACTERS}")
+    return name, *_datacenters(item)
+
+
+def _node_identity(item: Members) -> tuple[str, str]:
+    name = limited_text(item, "NodeName", limits.ACL_NAME)
+    datacenter = limited_text(item, "Datacenter", limits.ACL_NAME)
+    if not name:
+        raise Refusal(500, "Node identity is missing the node name field on this token")
+    if not is_identity_name(name):
+        raise Refusal(500, f"Node identity has an invalid name. {ALLOWED_CHARACTERS}")
+    if not datacenter:
+        raise Refusal(500, "Node identity is missing the datacenter field on this token")
+    return name, datacenter
+
+
+def _templated_policy(item: Members) -> tuple[str, ...]:
+    template = item.text("TemplateName")
+    name = checked_variable(template, variable_of(item, "TemplateVariables"))
+    return template, name, *_datacenters(item)
+
+
+def variable_of(members: Members, name: str) -> str:
+    """Return the ``Name`` in the object ``TemplateVariables`` or ``BindVars``."""
+    variables = _object(members.get(name), f".{name}", "TemplatedPolicyVariables")
+    return limited_text(variables, "Name", limits.BIND_NAME)
+
+
+def checked_variable(template: str, name: str) -> str:
+    """Call ``template_variable``, and raise its error as a ``Refusal``."""
+    try:
+        return template_variable(template, name)
+    except ValueError as error:
+        raise Refusal(500, str(error)) from error
+
+
+def _links(members: Members, field: str, engine: Engine, kind: type[D]) -> tuple[str, ...]:
+    """Return the IDs of the policies or roles that a list names by ID or by name."""
+    word, names = KINDS[kind], NameIndex(engine, kind)
+    ids: dict[str, None] = {}
+    for link in _objects(members, field, kind.__name__):
+        linked = limited_text(link, "ID", limits.ACL_NAME)
+        if not linked:
+            name = limited_text(link, "Name", limits.ACL_NAME)
+            linked = names.find(name)
+            if not linked:
+                raise Refusal(500, f"No such ACL {word} with name {quote(name)}")
+        is_known = linked in ids or (kind is Policy and linked == MANAGEMENT_ID)
+        if not is_known and read_acl_row(engine.get, word, linked) is None:
+            raise Refusal(500, f"No such ACL {word} with ID {quote(linked)}")
+        ids[linked] = None
+    return tuple(ids)
+
+
+def reject_parameters(request: Request, *names: str) -> None:
+    """Reject query parameters that would narrow or change the response but are not supported."""
+    for name in names:
+        if request.options.first(name):
+            raise Refusal(400, f"Bad request: the query parameter {quote(name)} is not supported")
+
+
+def wanted_id(request: Request, what: str) -> str:
+    """Return the id in the path."""
+    found = request.name
+    if not found:
+        raise Refusal(400, f"Bad request: Missing {what} ID")
+    if not is_id(found):
+        if request.method == "DELETE" and what == "token":
+            raise Refusal(500, "Accessor ID is missing or an invalid UUID")
+        problem = "index error: UUID must be 36 characters"
+        raise Refusal(500, f"failed acl {what} lookup: {problem}")
+    return found
+
+
+def wanted_name(request: Request, what: str) -> str:
+    """Return the name in the path."""
+    name = request.name
+    if not name:
+        raise Refusal(400, f"Bad request: Missing {what}")
+    return name
+
+
+def row_id(members: Members, request: Request, what: str, word: str) -> tuple[str, bool]:
+    """Return the id of what is written, and whether it is new."""
+    try:
+        given = members.text("ID")
+    except ValueError as error:
+        raise failed(what, error) from error
+    if not request.rest:
+        if given:
+            message = f"Bad request: Cannot specify the ID when creating a new {word}"
+            raise Refusal(400, message)
+        return str(uuid.uuid4()), True
+    found = wanted_id(request, word)
+    if given and given != found:
+        raise Refusal(400, f"Bad request: {what} ID in URL and payload do not match")
+    return found, False

@@ -1,0 +1,161 @@
+"""Tokens, policies and roles as JSON, with the members that Consul has, in its order."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from hashlib import blake2b, sha256
+from typing import Any
+
+from kvnode.acl.lookup import find, find_policy, policies_of, roles_of
+from kvnode.acl.models import (
+    ANONYMOUS,
+    ANONYMOUS_ID,
+    HIDDEN,
+    AuthMethod,
+    BindingRule,
+    Grants,
+    Policy,
+    Role,
+    Token,
+    to_document,
+)  # fmt: skip
+from kvnode.acl.templates import NAME, TEMPLATES
+from kvnode.gocompat.go_text import format_duration
+from kvnode.store.engine import Source
+
+
+def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
+    """Show a policy; lists leave out its rules."""
+    shown: dict[str, Any] = {
+        "ID": policy.row_id,
+        "Name": policy.name,
+        "Description": policy.description,
+    }
+    if rules:
+        shown["Rules"] = policy.rules
+    if policy.datacenters or not rules:
+        shown["Datacenters"] = list(policy.datacenters) or None
+    return shown | _end(policy)
+
+
+def role_json(source: Source, role: Role) -> dict[str, Any]:
+    """Show a role."""
+    head = {"ID": role.row_id, "Name": role.name, "Description": role.description}
+    return head | _grants(source, role.grants) | _end(role)
+
+
+def token_json(source: Source, token: Token, secret: str = "") -> dict[str, Any]:
+    """Show a token; its secret, where that is known."""
+    shown: dict[str, Any] = {"AccessorID": token.row_id}
+    shown["SecretID"] = secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN)
+    shown["Description"] = token.description
+    shown |= _grants(source, token.grants, token.roles)
+    shown["Local"] = token.local
+    if token.auth_method:
+        shown["AuthMethod"] = token.auth_method
+    if token.expires:
+        shown["ExpirationTime"] = token.expires
+    shown["CreateTime"] = token.created or "0001-01-01T00:00:00Z"
+    return shown | _end(token)
+
+
+def expansion_json(source: Source, token: Token) -> dict[str, Any]:
+    """Return the fields that ``?expanded`` adds to a token: its roles and all its policies in full."""
+    roles = roles_of(source, token)
+    all_grants = [token.grants, *[role.grants for role in roles]]
+    policies = policies_of(source, all_grants)
+    for grants in all_grants:
+        templates = [
+            *[("builtin/service", *service) for service in grants.services],
+            *[("builtin/node", *node) for node in grants.nodes],
+            *grants.templates,
+        ]
+        policies += [
+            synthetic_policy(template, name)._replace(datacenters=tuple(datacenters))
+            for template, name, *datacenters in templates
+            if template in TEMPLATES
+        ]
+    return {
+        "ExpandedPolicies": [policy_json(policy) for policy in dict.fromkeys(policies)],
+        "ExpandedRoles": [role_json(source, role) for role in roles],
+        "NamespaceDefaultPolicyIDs": None,
+        "NamespaceDefaultRoleIDs": None,
+    }
+
+
+def synthetic_policy(template: str, name: str) -> Policy:
+    """Return the policy that a template produces for a name."""
+    rules = TEMPLATES[template].text.replace(NAME, name)
+    policy_id = sha256(rules.encode()).hexdigest()[:32]
+    description = f"synthetic policy generated from templated policy: {template}"
+    return Policy(policy_id, f"synthetic-policy-{policy_id}", description, rules)
+
+
+def method_json(method: AuthMethod, *, config: bool = True) -> dict[str, Any]:
+    """Show an auth method; lists leave out its configuration."""
+    shown: dict[str, Any] = {}
+    if method.token_ttl_ns:
+        shown["MaxTokenTTL"] = format_duration(method.token_ttl_ns)
+    shown |= {"Name": method.row_id, "Type": method.type}
+    if method.display_name:
+        shown["DisplayName"] = method.display_name
+    if method.description:
+        shown["Description"] = method.description
+    if method.locality:
+        shown["TokenLocality"] = method.locality
+    if config:
+        shown["Config"] = json.loads(method.config)
+    return shown | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
+
+
+def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
+    """Show a binding rule."""
+    shown: dict[str, Any] = {
+        "ID": rule.row_id,
+        "Description": rule.description,
+        "AuthMethod": rule.method,
+        "Selector": rule.selector,
+        "BindType": rule.bind_type,
+        "BindName": rule.bind_name,
+    }
+    if rule.bind_variable:
+        shown["BindVars"] = {"name": rule.bind_variable}
+    return shown | {"CreateIndex": rule.create_index, "ModifyIndex": rule.modify_index}
+
+
+def _grants(source: Source, grants: Grants, roles: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Show where rules come from; a link to what was deleted is gone."""
+    policies = [find_policy(source, policy_id) for policy_id in grants.policies]
+    members = {
+        "Policies": [{"ID": p.row_id, "Name": p.name} for p in policies if p is not None],
+        "Roles": [
+            {"ID": role.row_id, "Name": role.name}
+            for role in [find(source, Role, role_id) for role_id in roles]
+            if role is not None
+        ],
+        "ServiceIdentities": [
+            {"ServiceName": name} | ({"Datacenters": datacenters} if datacenters else {})
+            for name, *datacenters in grants.services
+        ],
+        "NodeIdentities": [
+            {"NodeName": name, "Datacenter": datacenter} for name, datacenter in grants.nodes
+        ],
+        "TemplatedPolicies": [
+            {"TemplateName": template}
+            | ({"TemplateVariables": {"name": name}} if name else {})
+            | ({"Datacenters": datacenters} if datacenters else {})
+            for template, name, *datacenters in grants.templates
+        ],
+    }
+    return {name: member for name, member in members.items() if member}
+
+
+def _end(value: Policy | Role | Token) -> dict[str, Any]:
+    """Show a hash of the content, by which clients see a change, and the indexes."""
+    content = blake2b(to_document(value), digest_size=32).digest()
+    return {
+        "Hash": b64encode(content).decode(),
+        "CreateIndex": value.create_index,
+        "ModifyIndex": value.modify_index,
+    }

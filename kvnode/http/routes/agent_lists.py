@@ -1,0 +1,184 @@
+"""What an agent says of the services and checks registered with it."""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from kvnode.acl.filtered_store import may_see, unfiltered_registry
+from kvnode.acl.permissions import Need, to_read
+from kvnode.acl.rules import Access
+from kvnode.catalog.filters import Filter
+from kvnode.catalog.serializers import agent_check_json, agent_service_json
+from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
+from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response, dump_json, json_answer
+from kvnode.http.operations import Listing, Request
+from kvnode.net.api_error import Refusal
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.encoding.catalog import (
+    CRITICAL,
+    MEMBER_CHECK,
+    MEMBER_SERVICE,
+    PASSING,
+    WARNING,
+    Check,
+    Service,
+    fold,
+)
+from kvnode.store.store import Moment, Store
+from kvnode.store.view import View
+
+_MAINTENANCE: Final = "maintenance"
+_STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, _MAINTENANCE: 503}
+_WORST: Final = (_MAINTENANCE, CRITICAL, WARNING, PASSING)
+
+
+class Asked(NamedTuple):
+    """Who is asked, and how to answer."""
+
+    node: str
+    datacenter: str
+    name: str
+    as_text: bool
+    pretty: bool
+    wanted: Filter | None
+    """Applied to each item of a list."""
+
+
+def _is_own(service: Service) -> bool:
+    return fold(service.service_id) != fold(MEMBER_SERVICE)
+
+
+def service_needs(node: str, access: Access, request: Request, store: Store) -> Iterator[Need]:
+    """Require access to the service whose ID is in the path, so that it is not reported as missing."""
+    found = store.registry().service(node, request.rest.decode("utf-8", "surrogateescape"))
+    if found is not None:
+        yield Need("service", access, found.name.encode())
+
+
+def name_needs(request: Request, _store: Store) -> Iterator[Need]:
+    """Require read on the service whose name is in the path."""
+    yield Need("service", Access.READ, request.rest)
+
+
+def services(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
+    """List this node's services."""
+    found = {}
+    for service in view.registry().each_service(asked.node):
+        if service is not None and _is_own(service):
+            found[service.service_id] = service
+        yield None
+    for name, service in sorted(found.items()):
+        yield name, agent_service_json(service) | {"Datacenter": asked.datacenter}
+
+
+def checks(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
+    """List this node's checks."""
+    found = {}
+    # Unlike in the catalog, reading a service's check here does not require access to the node.
+    for check in unfiltered_registry(view).each_check(asked.node):
+        if check is not None and check.check_id != MEMBER_CHECK and may_see(view, to_read(check)):
+            found[check.check_id] = check
+        yield None
+    for name, check in sorted(found.items()):
+        yield name, agent_check_json(check)
+
+
+def service(asked: Asked, registry: Registry) -> Response:
+    """One service, with its hash."""
+    service = registry.service(asked.node, asked.name)
+    if service is None or not _is_own(service):
+        raise Refusal(404, f"unknown service ID: {asked.name}")
+    document = agent_service_json(service)
+    digest = service_digest(document)
+    head = b"X-Consul-ContentHash: %b\r\n" % digest.encode()
+    return json_answer(document | {"ContentHash": digest}, head=head)
+
+
+def is_another(asked: Asked, known: str, registry: Registry) -> bool:
+    """Whether a service is not the one that a client knows by its hash."""
+    service = registry.service(asked.node, asked.name)
+    return service is None or service_digest(agent_service_json(service)) != known
+
+
+def service_digest(document: Any) -> str:
+    """Return 16 hex digits that change whenever the service does; Consul's are others."""
+    return f"{zlib.crc32(dump_json(document)):08x}{zlib.adler32(dump_json(document)):08x}"
+
+
+def _node_checks(asked: Asked, registry: Registry) -> list[Check]:
+    return [check for check in registry.checks_of(asked.node, "") if check.check_id != MEMBER_CHECK]
+
+
+def _worst(found: set[str]) -> str:
+    return next((status for status in _WORST if status in found), PASSING)
+
+
+def _state(service: Service, checks: list[Check]) -> dict[str, Any]:
+    """Describe a service with the worst status of its checks and its node's."""
+    found = {_MAINTENANCE if check.type == _MAINTENANCE else check.status for check in checks}
+    return {
+        "AggregatedStatus": _worst(found),
+        "Service": agent_service_json(service),
+        "Checks": [agent_check_json(check) for check in checks],
+    }
+
+
+def health_of_id(asked: Asked, registry: Registry) -> Response:
+    """Read the worst status of a service's checks."""
+    if not asked.name:
+        raise Refusal(500, "Bad request: Missing serviceID")
+    service = registry.service(asked.node, asked.name)
+    if service is None:
+        missing = dump_json({"AggregatedStatus": CRITICAL, "Service": None, "Checks": None})
+        return _told(asked, f"ServiceId {asked.name} not found", missing)
+    own = registry.checks_of(asked.node, service.service_id)
+    state = _state(service, own + _node_checks(asked, registry))
+    return _told(asked, state["AggregatedStatus"], dump_json(state))
+
+
+def health_of_name(asked: Asked, _registry: Registry) -> Listing:
+    """Read the worst status of all services of a name."""
+    if not asked.name:
+        raise Refusal(500, "Bad request: Missing service Name")
+    return Listing(_HealthOfName(asked), lambda listed: _told(asked, listed.summary, listed.body))
+
+
+class _HealthOfName(NamedTuple):
+    """A ``lists.Question``. Its answer has no index; its summary is the worst status."""
+
+    asked: Asked
+
+    def moment(self, store: Store) -> Moment:
+        return store.moment
+
+    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
+        """It is never refused for its length: a load balancer would take that for a failure."""
+        body = Body(sys.maxsize, PRETTY_ARRAY if self.asked.pretty else ARRAY, "")
+        return body, self._steps(view.registry(), body)
+
+    def _steps(self, registry: Registry, body: Body) -> Iterator[int]:
+        asked = self.asked
+        of_node = _node_checks(asked, registry)
+        found: set[str] = set()
+        for service in registry.each_service_named(asked.node, asked.name):
+            if service is not None:
+                own = registry.checks_of(asked.node, service.service_id)
+                state = _state(service, own + of_node)
+                found.add(state["AggregatedStatus"])
+                if not asked.as_text:
+                    body.add(dump_json(state))
+            yield 0
+        body.summary = _worst(found) if found else f"ServiceName {asked.name} Not Found"
+        yield 0
+
+
+def _told(asked: Asked, reason: str, document: bytes) -> Response:
+    """Answer with the worst status as the code, as load balancers want it; any other reason is 404."""
+    status = _STATUS.get(reason, 404)
+    head = b"X-Consul-Reason: %b\r\n" % reason.encode("latin-1", "replace").translate(None, b"\r\n")
+    if asked.as_text:
+        return Response(status, VARY + TEXT_TYPE + head, reason.encode())
+    return Response(status, VARY + JSON_TYPE + head, document)

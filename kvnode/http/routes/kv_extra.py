@@ -1,0 +1,291 @@
+"""What ``/v1/kv`` and ``/kv`` can do beyond Consul: parameters of writes and of lists, and their answers.
+
+Nothing in here is reached by a request without one of these parameters, so Consul's clients see Consul.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode, b64encode
+from binascii import Error as Base64Error
+from typing import Final
+from urllib.parse import quote_from_bytes
+
+from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
+from kvnode.http.context import HttpSettings
+from kvnode.http.parameters import FLAG, INTEGER, NUMBER, Parameter
+from kvnode.http.query_options import Options
+from kvnode.http.query_string import encode_query
+from kvnode.http.routes.session_ids import wanted
+from kvnode.net.api_error import Refusal
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.sessions import KvPut, PutMode
+from kvnode.store.encoding.validation import INT64_MIN
+from kvnode.store.paging import Page
+
+WRITE_PARAMETERS: Final = (
+    Parameter("if-index", "As cas, for acquire and release."),
+    Parameter("keep", "With acquire or release: leave value and flags as they are. No body.", FLAG),
+    Parameter("ttl", "For how long the key lives, such as 30s; absent: until it is deleted."),
+    Parameter(
+        "add",
+        "Add this to the decimal number that is stored; the answer is the new one. No body.",
+        INTEGER,
+    ),
+    Parameter(
+        "copy",
+        "Copy this key, or with recurse all under this prefix, to the one in the path. No body.",
+    ),
+    Parameter("move", "As copy, and delete the source in the same step."),
+)
+COPY_PARAMETERS: Final = (
+    Parameter("recurse", "With copy or move: both are prefixes.", FLAG),
+    Parameter(
+        "overwrite", "With copy or move: replace keys that exist; else the whole is refused.", FLAG
+    ),
+)
+PAGE_PARAMETERS: Final = (
+    Parameter(
+        "limit",
+        "With keys or recurse: at most so many on this page. With history: at most so many revisions, 20 if "
+        "absent and 1000 at most.",
+        {"type": "integer", "minimum": 1},
+    ),
+    Parameter(
+        "after",
+        "With keys or recurse: only what follows this name in the order asked for. The next one is in "
+        "X-Kvnode-Next-After.",
+    ),
+    Parameter("reverse", "With keys or recurse: from the last to the first.", FLAG),
+    Parameter("start", "With keys or recurse: no name below this one."),
+    Parameter("end", "With keys or recurse: no name from this one on."),
+    Parameter("count", "With keys or recurse: answer with the number of names.", FLAG),
+)
+LIMIT_DEFAULT: Final = 20
+LIMIT_MAX: Final = 1000
+"""Revisions in one answer."""
+HISTORY_BYTES_MAX: Final = 4 * 1024 * 1024
+"""About so many bytes of values in one answer."""
+
+PAST_PARAMETERS: Final = (
+    Parameter(
+        "history", "The newest revisions of the key instead of the key; the newest first.", FLAG
+    ),
+    Parameter(
+        "as_of",
+        "The key as it was when this index had been applied; 410 outside of the window that is kept.",
+        NUMBER,
+    ),
+)
+WRITES: Final = frozenset(parameter.name for parameter in WRITE_PARAMETERS)
+LISTS: Final = frozenset(parameter.name for parameter in PAGE_PARAMETERS)
+TTL_MAX_NS: Final = 10 * 365 * 86_400 * 10**9
+NEXT_AFTER: Final = b"X-Kvnode-Next-After: %b\r\n"
+_HEADER_VALUE_MAX: Final = 8_000
+"""Clients take 8,190 bytes for a header line."""
+_SHORT: Final = b"\0base64:"
+"""How ``after`` begins when a name would be longer than that, percent-encoded: whoever sends back what it was
+given need not know.
+"""
+
+_VERBS: Final = ("acquire", "add", "copy", "move", "release")
+"""What a PUT can be, beside a plain one: one of them."""
+_CONDITIONS: Final = ("cas", "if-index")
+_NOT_WITH: Final = {
+    "add": ("flags", "if-index", "keep", "overwrite", "recurse"),
+    "copy": ("flags", "if-index", "keep", "ttl"),
+    "move": ("flags", "if-index", "keep", "ttl"),
+    "keep": ("flags",),
+    "acquire": ("cas",),
+    "release": ("cas",),
+}
+_INTEGER: Final = re.compile(r"[-+]?[0-9]{1,25}").fullmatch
+
+
+def parse_page(options: Options) -> Page | None:
+    """Read which part of a list is asked for; None: all of it.
+
+    Raises:
+        Refusal: There is a mistake in it.
+    """
+    values = options.values
+    if LISTS.isdisjoint(values):
+        return None
+    limit = None
+    if "limit" in values:
+        try:
+            limit = parse_uint(values["limit"][0])
+        except ValueError:
+            limit = 0
+        if not limit:
+            raise Refusal(400, "Invalid limit: a number from 1 on")
+    after = _bytes(options, "after")
+    if after is not None and after.startswith(_SHORT):
+        try:
+            after = b64decode(after[len(_SHORT) :], validate=True)
+        except Base64Error as error:
+            message = "Invalid after: it is not as it was given in X-Kvnode-Next-After"
+            raise Refusal(400, message) from error
+    return Page(
+        limit,
+        after,
+        "reverse" in values,
+        _bytes(options, "start"),
+        _bytes(options, "end"),
+    )
+
+
+def _bytes(options: Options, name: str) -> bytes | None:
+    value = options.first(name)
+    return None if value is None else value.encode("utf-8", "surrogateescape")
+
+
+def next_after(name: bytes | None) -> bytes:
+    """Return the header line that leads to the next page; nothing behind the last one."""
+    if name is None:
+        return b""
+    quoted = quote_from_bytes(name, safe="/")
+    if len(quoted) > _HEADER_VALUE_MAX or name.startswith(_SHORT):
+        quoted = quote_from_bytes(_SHORT + b64encode(name), safe="/")
+    return NEXT_AFTER % quoted.encode()
+
+
+def parse_put(key: bytes, options: Options, body: bytes, settings: HttpSettings) -> Command:
+    """Parse a PUT with one of our parameters.
+
+    Raises:
+        Refusal: There is a mistake in it.
+    """
+    values = options.values
+    verbs = [name for name in _VERBS if name in values]
+    conditions = [name for name in _CONDITIONS if name in values]
+    clash = len(verbs) > 1 or len(conditions) > 1
+    for name in (*verbs, "keep"):
+        if name in values:
+            clash = clash or any(other in values for other in _NOT_WITH.get(name, ()))
+    if clash:
+        raise Refusal(400, f"Conflicting flags: {encode_query(values)}\n")
+    verb = verbs[0] if verbs else ""
+    if verb in ("copy", "move"):
+        return _parse_copy(key, verb, options, body, settings)
+    if not key:
+        raise Refusal(400, "Missing key name")
+    if verb == "add":
+        return _parse_add(key, options, body, settings)
+    return _parse_general(key, verb, options, body, settings)
+
+
+def _parse_general(
+    key: bytes, verb: str, options: Options, body: bytes, settings: HttpSettings
+) -> KvPut:
+    values = options.values
+    keep = "keep" in values
+    if keep and not verb:
+        raise Refusal(400, "?keep leaves the value as it is; it goes with ?acquire or ?release")
+    if keep and body:
+        raise Refusal(400, "?keep leaves the value as it is, so the request takes no body")
+    condition = "if-index" if "if-index" in values else "cas"
+    put = KvPut(
+        key,
+        body,
+        options.number("flags") or 0,
+        options.number(condition),
+        keep=keep,
+        ttl_ns=_ttl_ns(options, settings),
+    )
+    if not verb:
+        return put
+    return put._replace(
+        session=wanted(options, verb), mode=PutMode.LOCK if verb == "acquire" else PutMode.UNLOCK
+    )
+
+
+def _ttl_ns(options: Options, settings: HttpSettings) -> int:
+    shown = options.first("ttl")
+    if shown is None:
+        return 0
+    try:
+        ttl_ns = parse_duration_ns(shown)
+    except ValueError as error:
+        raise Refusal(400, f"Invalid ttl: {error}") from error
+    least = max(1, round(settings.key_ttl_min_s * 10**9))
+    if ttl_ns < least:
+        shortest = f"{format_duration(least)} is the shortest (setting key_ttl_min_s)"
+        raise Refusal(400, f"Invalid ttl {quote(shown)}: {shortest}")
+    if ttl_ns > TTL_MAX_NS:
+        longest = f"{format_duration(TTL_MAX_NS)} is the longest"
+        raise Refusal(400, f"Invalid ttl {quote(shown)}: {longest}")
+    return ttl_ns
+
+
+def _parse_add(key: bytes, options: Options, body: bytes, settings: HttpSettings) -> KvAdd:
+    shown = options.values["add"][0]
+    if body:
+        raise Refusal(400, "?add changes the number that is stored, so the request takes no body")
+    # A plus sign in a query is a space.
+    found = _INTEGER(shown.strip(" "))
+    delta = int(found[0]) if found else INT64_MAX + 1
+    if not INT64_MIN <= delta <= INT64_MAX:
+        raise Refusal(400, f"Invalid add {quote(shown)}: a decimal number from -2^63 to 2^63-1")
+    return KvAdd(key, delta, options.number("cas"), _ttl_ns(options, settings))
+
+
+def _parse_copy(
+    key: bytes, verb: str, options: Options, body: bytes, settings: HttpSettings
+) -> KvCopy:
+    values = options.values
+    tree = "recurse" in values
+    source = _bytes(options, verb)
+    if not source:
+        raise Refusal(400, f"Missing key name: ?{verb}=<source>")
+    if source == key:
+        raise Refusal(400, f"source and target of ?{verb} are the same")
+    if not key and not tree:
+        raise Refusal(400, "Missing key name")
+    if body:
+        raise Refusal(400, f"?{verb} takes the value from the source, so the request takes no body")
+    if tree and "cas" in values:
+        raise Refusal(400, f"Conflicting flags: {encode_query(values)}\n")
+    return KvCopy(
+        source,
+        key,
+        tree,
+        verb == "move",
+        "overwrite" in values,
+        options.number("cas"),
+        settings.copy_keys_max,
+        settings.copy_bytes_max,
+        settings.key_bytes_max,
+    )
+
+
+def parse_as_of(options: Options) -> int | None:
+    """Return the index at which a key is to be read; None: now.
+
+    Raises:
+        Refusal: It is no index.
+    """
+    raw = options.first("as_of")
+    if raw is None:
+        return None
+    try:
+        return parse_uint(raw)
+    except ValueError as error:
+        raise Refusal(400, "Invalid as_of index") from error
+
+
+def parse_limit(options: Options) -> int:
+    """Return how many revisions are asked for.
+
+    Raises:
+        Refusal: It is no such number.
+    """
+    raw = options.first("limit")
+    try:
+        limit = parse_uint(raw) if raw else LIMIT_DEFAULT
+    except ValueError:
+        limit = 0
+    if not 1 <= limit <= LIMIT_MAX:
+        raise Refusal(400, f"Invalid limit: a number from 1 to {LIMIT_MAX}")
+    return limit

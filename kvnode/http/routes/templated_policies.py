@@ -1,0 +1,68 @@
+"""``/v1/acl/templated-policy``: what the built-in policies allow that are written for a name."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvnode.acl.templates import TEMPLATES
+from kvnode.gocompat.go_text import quote
+from kvnode.http.messages import Response, json_answer
+from kvnode.http.operations import Request
+from kvnode.http.parameters import DC, PRETTY
+from kvnode.http.route_permissions import ACL_READ
+from kvnode.http.router import Route
+from kvnode.http.routes import acl_requests
+from kvnode.http.routes.acl_serializers import policy_json, synthetic_policy
+from kvnode.net.api_error import Refusal
+
+_SCHEMA: Final = (
+    '{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}'
+)
+
+
+def routes() -> tuple[Route, ...]:
+    """Declare them."""
+    options, one = (PRETTY, DC), "/v1/acl/templated-policy/"
+    return (
+        Route("GET", "/v1/acl/templated-policies", _list, options, needs=ACL_READ),
+        Route("GET", one + "name/", _read, options, needs=ACL_READ),
+        Route("POST", one + "preview/", _preview, options, needs=ACL_READ),
+    )
+
+
+def _shown(name: str) -> dict[str, Any]:
+    template = TEMPLATES[name]
+    return {
+        "TemplateName": name,
+        "Schema": _SCHEMA if template.is_named else "",
+        "Template": template.text,
+        "Description": template.description,
+    }
+
+
+def _list(_request: Request) -> Response:
+    """List the templated policies, by their names."""
+    return json_answer({name: _shown(name) for name in TEMPLATES})
+
+
+def _name(request: Request) -> str:
+    name = request.name
+    if name not in TEMPLATES:
+        raise Refusal(400, f"Invalid templated policy Name: {quote(name)}")
+    return name
+
+
+def _read(request: Request) -> Response:
+    """Read a templated policy."""
+    return json_answer(_shown(_name(request)))
+
+
+def _preview(request: Request) -> Response:
+    """Show the policy that a template makes of a name."""
+    template = _name(request)
+    members = acl_requests.read_members(request.body or b"{}", "TemplatedPolicyVariables")
+    try:
+        name = acl_requests.checked_variable(template, members.text("Name"))
+    except ValueError as error:
+        raise acl_requests.failed("TemplatedPolicyVariables", error) from error
+    return json_answer(policy_json(synthetic_policy(template, name)))

@@ -1,0 +1,72 @@
+"""The web page, and ``/``."""
+
+from __future__ import annotations
+
+from functools import cache
+from hashlib import blake2b
+from importlib import resources
+
+from kvnode.http.messages import HTML_TYPE, TEXT_TYPE, Response, own_text
+from kvnode.http.operations import Request
+from kvnode.http.paths import redirect
+from kvnode.http.route_permissions import anybody
+from kvnode.http.router import Route
+
+_TYPES = {
+    "html": HTML_TYPE,
+    "js": b"Content-Type: text/javascript; charset=utf-8\r\n",
+    "css": b"Content-Type: text/css; charset=utf-8\r\n",
+    "svg": b"Content-Type: image/svg+xml\r\n",
+}
+_UI_HEAD = (
+    b"Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; "
+    b"img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'self'; "
+    b"frame-ancestors 'none'\r\n"
+    b"X-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\n"
+)
+
+
+@cache
+def ui_files() -> dict[bytes, tuple[bytes, bytes]]:
+    """Load the web page's files once: name -> (header lines, content)."""
+    files = {}
+    for item in resources.files("kvnode.ui").iterdir():
+        kind = _TYPES.get(item.name.rpartition(".")[2])
+        if kind is not None:
+            content = item.read_bytes()
+            tag = blake2b(content, digest_size=12).hexdigest().encode()
+            # The files carry no version in their names: ask each time, answer 304 when unchanged.
+            head = kind + _UI_HEAD + b'ETag: "%b"\r\nCache-Control: no-cache\r\n' % tag
+            files[item.name.encode()] = (head, content)
+    return files
+
+
+class PageRoutes:
+    """The handlers."""
+
+    def __init__(self, *, ui: bool, root: bool = True) -> None:
+        """Read the files now, so that no request touches the disk. ``root``: serve ``/``, too."""
+        self._root = root
+        self._files = ui_files() if ui else {}
+
+    def routes(self) -> tuple[Route, ...]:
+        """Declare them."""
+        page = Route("GET", "/ui/", self.page, needs=anybody)
+        return (page, Route("GET", "/", self.root, needs=anybody)) if self._root else (page,)
+
+    def root(self, request: Request) -> Response:
+        """Go to the web page; without one, Consul's words."""
+        if self._files:
+            return redirect("GET", b"/ui/")
+        return Response(200, TEXT_TYPE, b"Consul Agent")
+
+    def page(self, request: Request) -> Response:
+        """Read a file of the web page."""
+        found = self._files.get(request.rest or b"index.html")
+        if found is None:
+            return own_text(404, "no such page")
+        head, content = found
+        tag = head.partition(b"ETag: ")[2].partition(b"\r\n")[0].decode()
+        if tag in request.headers.get("If-None-Match", ""):
+            return Response(304, head)
+        return Response(200, head, content)

@@ -1,0 +1,783 @@
+"""The lean shell: the KV routes straight from the socket, everything else handed to aiohttp.
+
+Every connection starts here. Requests that are plain in every respect (GET, PUT, POST or DELETE below
+one of the two KV prefixes, HTTP/1.1, a known length) are answered here by ``kv``'s call-backs, without
+a task or a future. At the first request that is anything else, the connection is given to aiohttp with
+all bytes not yet used. It comes back with a later request for a key.
+
+Only what cannot be misread is taken here (see ``heads``), so there is never a second opinion about where
+a message ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from email.utils import formatdate
+from typing import Final, cast
+
+from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
+from kvnode.errors import Overloaded
+from kvnode.http import errors, idempotency
+from kvnode.http.admission import LARGE_ANSWER_BYTES, LINGER_S, Gate
+from kvnode.http.blocking import Parked
+from kvnode.http.context import HttpSettings
+from kvnode.http.messages import Response, denying, encode, encode_head, prettified
+from kvnode.http.paths import resolve
+from kvnode.http.query_options import parse_options, secret_of
+from kvnode.http.request_counters import Recorder
+from kvnode.http.router import Router
+from kvnode.http.routes import health, kv
+from kvnode.http.runner import Runner
+from kvnode.http.server.aiohttp_server import FullConnection
+from kvnode.http.server.busy_poll import Polling
+from kvnode.http.server.headers import (
+    LONG_HEAD,
+    LONG_URL,
+    PART_OF_END,
+    SLOW,
+    Facts,
+    configured_head,
+    read_block,
+)
+from kvnode.http.server.io_batching import PROBE, SMALL_BYTES, Batches, may_wait
+from kvnode.http.server.perimeter import Perimeter
+from kvnode.http.server.rate_limit import ClientLimits, address_of
+
+_METHODS: Final = {b"GET": "GET", b"PUT": "PUT", b"POST": "POST", b"DELETE": "DELETE"}
+_STARTS: Final = tuple(
+    method + b" " + prefix for method in _METHODS for prefix in (kv.V1_PREFIX, kv.OWN_PREFIX)
+)
+_LIVE: Final = b"/health/live"
+_CROWD: Final = 64
+"""With more requests in progress the next ones wait for a batch: thousands may come in one turn."""
+_START_BYTES: Final = max(map(len, _STARTS))
+_BUFFER_PAUSE_BYTES: Final = 64 * 1024
+"""More than this, waiting behind requests in progress, stops the reading."""
+_WRITE_HIGH_BYTES: Final = 64 * 1024
+_COPIED_BYTES_MAX: Final = 64 * 1024
+"""A longer body is not put into one piece with its headers: copying 64 MiB takes longer than a turn may."""
+_SWEEP_S = 0.5
+_REFUSED_TIMEOUT_S = 5.0
+"""For how long a connection above the bound may take to hear that."""
+_NEVER: Final = float("inf")
+_SPARED: Final = (PROBE, b"GET /metrics ")
+"""Who asks whether an overloaded node lives must not be told to come back later."""
+
+
+def _piece(data: bytes | bytearray, start: int, stop: int) -> bytes:
+    return data[start:stop] if isinstance(data, bytes) else bytes(data[start:stop])
+
+
+class Hub:
+    """What the connections of one server share: parts, bounds, the date header, the sweep."""
+
+    def __init__(
+        self,
+        settings: HttpSettings,
+        router: Router,
+        runner: Runner,
+        recorder: Recorder,
+        gate: Gate,
+        clients: ClientLimits | None,
+        hand_over_to: Callable[[], FullConnection],
+    ) -> None:
+        """Remember the parts. ``hand_over_to`` makes the full shell's protocol, which from then on
+        counts the connection as its own.
+        """
+        self.settings = settings
+        self.router = router
+        self.runner = runner
+        self.recorder = recorder
+        self.gate = gate
+        self.clients = clients
+        self.hand_over_to = hand_over_to
+        self.connections: set[Connection] = set()
+        self.closing = False
+        self.perimeter = Perimeter(settings)
+        self._configured_head = configured_head(settings.http_response_headers)
+        self._denies = settings.denies
+        self._loop = asyncio.get_running_loop()
+        self.time = self._loop.time
+        self.batches = Batches(self._loop)
+        self.polling = Polling(self._loop.call_soon)
+        self._node = settings.node_header.encode("latin-1", "replace")
+        self._common = b""
+        """Header lines that every answer carries; the date in them is refreshed by the sweep."""
+        self._sweeper: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Begin to sweep."""
+        self._sweep()
+
+    def _sweep(self) -> None:
+        """Refresh the date; close who is idle or too slow. One timer for all connections."""
+        self._common = b"X-Kvnode-Node: %b\r\nServer: kvnode\r\nDate: %b\r\n%b" % (
+            self._node,
+            formatdate(usegmt=True).encode(),
+            self._configured_head,
+        )
+        now = self.time()
+        for connection in self.connections:
+            if connection.deadline <= now:
+                self.batches.add(connection.expire, connection.abort)
+        self.gate.relieve(now)
+        self._sweeper = self._loop.call_later(_SWEEP_S, self._sweep)
+
+    def encode(self, response: Response, *, last: bool, with_body: bool = True) -> bytes:
+        """Put an answer into bytes; ``last`` tells the client that the connection closes."""
+        common = self._common
+        if self._denies:
+            response = Response(response.status, denying(response.head), response.body)
+        form = encode if with_body else encode_head
+        return form(response, common + b"Connection: close\r\n" if last else common)
+
+    def make_connection(self) -> asyncio.Protocol:
+        """Make the protocol of a new connection."""
+        return Connection(self)
+
+    def take_back(self, transport: asyncio.Transport, client: str, data: bytes) -> bool:
+        """Go on with a connection of the full shell, if ``data`` begins a request that is answered here.
+
+        It is counted already, for ``client`` as well.
+        """
+        if self.closing or not data.startswith(_STARTS):
+            return False
+        connection = Connection(self)
+        connection.client = client
+        transport.set_protocol(connection)
+        connection.attach(transport)
+        connection.data_received(data)
+        return True
+
+    def begin_close(self) -> None:
+        """Close idle connections; the others close after their answers."""
+        self.closing = True
+        for connection in list(self.connections):
+            connection.finish()
+
+    @property
+    def unsent_bytes(self) -> int:
+        """How much of their answers clients have not taken yet."""
+        return sum([connection.unsent_bytes for connection in self.connections])
+
+    def close(self) -> None:
+        """Cut what is left and stop the sweep."""
+        if self._sweeper is not None:
+            self._sweeper.cancel()
+        for connection in list(self.connections):
+            connection.abort()
+
+
+class Exchange:
+    """One request in progress on a connection, and the slot of its answer."""
+
+    __slots__ = ("connection", "label", "method", "parked", "response", "size", "started")
+
+    def __init__(
+        self, connection: Connection, method: str, label: str, size: int, now: float
+    ) -> None:
+        self.connection = connection
+        self.method = method
+        self.label = label
+        self.size = size
+        self.started = now
+        self.response: Response | None = None
+        self.parked: Parked | None = None
+        """The handle of a blocking query."""
+
+    def give_up(self) -> None:
+        """The client hung up: a blocking query stops, anything else goes on without it."""
+        if self.parked is not None and self.response is None:
+            hub = self.connection.hub
+            hub.runner.cancel(self.parked)
+            hub.gate.leave()
+            hub.gate.body_bytes -= self.size
+
+    def respond_prettified(self, response: Response) -> None:
+        """Take the answer for a client that wants it indented."""
+        self.respond(prettified(response))
+
+    def respond(self, response: Response) -> None:
+        """Take the answer; also called when the client is long gone."""
+        assert self.response is None, "answered twice"
+        connection = self.connection
+        hub = connection.hub
+        gate = hub.gate
+        if len(response.body) > LARGE_ANSWER_BYTES and not connection.is_lost:
+            response = errors.admit(response, gate, v1=self.label.startswith("/v1/"))
+        self.response = response
+        gate.leave()
+        gate.body_bytes -= self.size
+        now = hub.time()
+        recorder = hub.recorder
+        recorder.observe(self.label, self.method, response.status, now - self.started)
+        recorder.fast += 1
+        try:
+            connection.flush(now)
+        except BaseException:
+            connection.abort()  # else the next answer would be taken for this one
+            raise
+
+
+class Connection(asyncio.Protocol):
+    """One client's connection, until it ends or is handed over.
+
+    Reads may run side by side; a write waits for everything before it and holds up everything after
+    it, so that a client that pipelines sees its own writes in order (RFC 9112 §9.3.2). Answers leave
+    in the order of the requests.
+    """
+
+    __slots__ = (
+        "_address",
+        "_blocked",
+        "_buffer",
+        "_consuming",
+        "_eof",
+        "_held",
+        "_last",
+        "_leaving",
+        "_need",
+        "_odd",
+        "_outgoing",
+        "_owed",
+        "_pending",
+        "_reading_paused",
+        "_received",
+        "_receiving",
+        "_refusal",
+        "_strange",
+        "_transport",
+        "_write_in_progress",
+        "_writing_paused",
+        "client",
+        "deadline",
+        "hub",
+        "is_lost",
+    )
+
+    def __init__(self, hub: Hub) -> None:
+        self.hub = hub
+        self.deadline = _NEVER
+        """Loop time at which ``expire`` is called."""
+        self._received = b""
+        """Bytes that are read with those of other connections, in the next turn."""
+        self._outgoing = b""
+        """Answers that leave with those of other connections, in the next turn."""
+        self._buffer = bytearray()
+        """Bytes received and not used yet; begins with the head of a request."""
+        self._need = 0
+        """The buffer is not worth looking at before it holds so many bytes."""
+        self._held = 0
+        """How much of the gate's ``body_bytes`` the buffer stands for."""
+        self._owed = 0
+        """How much of the gate's ``answer_bytes`` the transport's buffer stands for."""
+        self._pending: deque[Exchange] = deque()
+        """Requests in progress, in the order of their answers."""
+        self._blocked = False
+        """The next request waits for those in progress, or for the client to take its answers."""
+        self._consuming = False
+        self._eof = False
+        """The client sends nothing more; complete requests in the buffer are still answered."""
+        self._odd = False
+        """The next request is for the full shell."""
+        self._last = False
+        """No further request is taken: the connection closes when all answers are written."""
+        self._leaving = False
+        """Closing: only the transport's own buffer is still to be written."""
+        self.is_lost = False
+        """Answers fall on the floor."""
+        self._receiving = False
+        """The deadline counts from the first byte of a request."""
+        self._reading_paused = False
+        self._writing_paused = False
+        self._write_in_progress = False
+        self._refusal: Overloaded | None = None
+        self._strange = False
+        """The client lacks a required certificate or is restricted, so the aiohttp server must check it."""
+        self.client = ""
+        """Its address, where single clients have limits and this connection counts."""
+        self._address = ""
+        """The client's address for the audit log, looked up by the first request that needs it."""
+        self._transport: asyncio.Transport = cast("asyncio.Transport", None)
+
+    # --- what the transport calls ----------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Count the connection; one above the bound will be told so at its first request."""
+        self.attach(cast("asyncio.Transport", transport))
+        hub = self.hub
+        gate = hub.gate
+        gate.connections += 1
+        self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
+        self._strange = hub.settings.clients_verified and not self._transport.get_extra_info(
+            "peercert"
+        )
+        if not hub.perimeter.is_default:
+            self._strange |= hub.perimeter.restricts_keys(address_of(transport))
+        self._refusal = gate.connection_refusal()
+        if self._refusal is None and hub.clients is not None:
+            address = address_of(transport)
+            self._refusal = hub.clients.connect(address)
+            self.client = address if self._refusal is None else ""
+        if self._refusal is not None and gate.is_crowded:
+            self.abort()
+        elif self._refusal is not None:
+            self.deadline = hub.time() + _REFUSED_TIMEOUT_S
+
+    def attach(self, transport: asyncio.Transport) -> None:
+        """Begin to wait for requests."""
+        self._transport = transport
+        self.hub.connections.add(self)
+        self.deadline = self.hub.time() + self.hub.settings.idle_timeout_s
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Forget the connection. Proposals in progress go on; their answers fall on the floor."""
+        self.is_lost = True
+        self._received = self._outgoing = b""
+        for exchange in self._pending:
+            if exchange.response is not None:
+                self._give_back(exchange.response)
+            exchange.give_up()
+        self._pending.clear()
+        self.hub.connections.discard(self)
+        self.hub.gate.connections -= 1
+        if self.client and self.hub.clients is not None:
+            self.hub.clients.disconnect(self.client)
+        self.hub.gate.mark_quick(self)
+        self._hold(0)
+        self._owe(0)
+
+    def data_received(self, data: bytes) -> None:
+        """Take bytes, with those of other connections if many send some."""
+        hub = self.hub
+        hub.polling.asked()
+        is_crowded = hub.batches.is_worthwhile or hub.gate.requests > _CROWD
+        if is_crowded and not self._received and may_wait(data):
+            self._received = data
+            hub.batches.add(self._read, self.abort)
+        else:  # in one piece: what came before may hand the connection over
+            data, self._received = self._received + data, b""
+            self._take_in(data)
+
+    def _read(self) -> None:
+        """Take the bytes that were kept for a batch."""
+        if self._received:
+            data, self._received = self._received, b""
+            self._take_in(data)
+
+    def _take_in(self, data: bytes) -> None:
+        """Answer the requests that these bytes complete."""
+        if self._last:
+            return
+        buffer = self._buffer
+        if not buffer:
+            self._consume(data)
+            return
+        buffer += data
+        if self._blocked or len(buffer) < self._need:
+            self._hold(len(buffer))
+            if self._blocked and len(buffer) > _BUFFER_PAUSE_BYTES:
+                self._pause_reading()
+        else:
+            self._consume(buffer)
+
+    def eof_received(self) -> bool:
+        """Answer what was asked completely before the client closed its side."""
+        self._read()
+        self._send()
+        protocol = self._transport.get_protocol()
+        if protocol is not self:  # the full shell has the connection now
+            return bool(cast("asyncio.Protocol", protocol).eof_received())
+        self._eof = True
+        if self._pending and all(exchange.parked is not None for exchange in self._pending):
+            # Nobody closes its side and then waits for minutes: what is not answered soon has no reader.
+            self.deadline = self.hub.time() + LINGER_S
+        if not (self._pending or self._writing_paused or self._leaving):
+            # To close takes 10 µs, and thousands of clients may go at the same moment.
+            self.hub.batches.add(self.finish, self.abort)
+        return not self._leaving
+
+    def pause_writing(self) -> None:
+        """The client does not take its answers: start nothing more for it."""
+        self._writing_paused = True
+        now = self.hub.time()
+        self.deadline = now + self.hub.settings.write_timeout_s
+        self.hub.gate.mark_slow(self, now, self.abort)
+        self._owe(self._transport.get_write_buffer_size())
+        self._pause_reading()
+
+    def resume_writing(self) -> None:
+        """Go on."""
+        self._writing_paused = False
+        self.hub.gate.mark_quick(self)
+        self._owe(0)
+        if not self._leaving:
+            self._settle(self.hub.time())
+
+    # --- requests --------------------------------------------------------------------------
+
+    def _consume(self, data: bytes | bytearray) -> None:
+        """Start every request that is complete and may start; keep the rest."""
+        self._consuming = True
+        self._blocked = self._odd = False
+        self._need = used = 0
+        size = len(data)
+        while used < size:
+            step = self._take(data, used, size)
+            if not step:
+                break
+            used += step
+        self._consuming = False
+        if self._last or used == size:
+            self._buffer.clear()
+        elif data is self._buffer:
+            del self._buffer[:used]
+        else:
+            self._buffer = bytearray(data[used:] if used else data)
+        if self._held or self._buffer:
+            self._hold(len(self._buffer))
+        if not self._pending and not self.is_lost:
+            self._settle(self.hub.time(), consumed=True)
+
+    def _take(self, data: bytes | bytearray, at: int, size: int) -> int:
+        """Start the request that begins at ``at`` and return its length; 0: not, or not yet."""
+        pending = self._pending
+        settings = self.hub.settings
+        if self._last:
+            return 0
+        if self._writing_paused or len(pending) >= settings.pipeline_max:
+            self._blocked = True
+            return 0
+        if self._refusal is not None:
+            return self._refuse_connection(data, at)
+        if self._strange or not settings.fast_path:
+            return self._leave_to_full_shell()
+        end = data.find(b"\r\n\r\n", at)
+        if end < 0:
+            return self._take_part(data, at, size)
+        line_end = data.find(b"\r\n", at)
+        if line_end - at > settings.url_bytes_max:
+            return self._refuse(LONG_URL)
+        if end - line_end > settings.header_bytes_max:
+            return self._refuse(LONG_HEAD)
+        parts = _piece(data, at, line_end).split(b" ")
+        facts = read_block(_piece(data, line_end + 2, end + 2))
+        if facts is None or len(parts) != 3 or parts[2] != b"HTTP/1.1":
+            return self._leave_to_full_shell()
+        raw_method, target, _ = parts
+        method = _METHODS.get(raw_method)
+        length = facts.length
+        if target == _LIVE and method == "GET" and not (length or at or pending):
+            self._tell_live(facts)
+            return end + 4
+        if (
+            method is None
+            or not (target.startswith(kv.V1_PREFIX) or target.startswith(kv.OWN_PREFIX))  # noqa: PIE810
+            or length > settings.value_bytes_max  # refusing it takes reading on for a while
+        ):
+            return self._leave_to_full_shell()
+        query = target.partition(b"?")[2]
+        if query and query != b"stale" and query != b"consistent":
+            route = "/v1/kv/" if target.startswith(kv.V1_PREFIX) else "/kv/"
+            if self.hub.router.query_error(method, route, query):
+                return self._leave_to_full_shell()
+        if pending and (method != "GET" or self._write_in_progress):
+            self._blocked = True
+            return 0
+        body_at = end + 4
+        if length:
+            if body_at + length > size:
+                self._need = body_at - at + length
+                return self._admit_part(data, at)
+            body = _piece(data, body_at, body_at + length)
+        else:
+            body = b""
+        self._begin(method, target, body, facts)
+        return body_at + length - at
+
+    def _take_part(self, data: bytes | bytearray, at: int, size: int) -> int:
+        """Decide whether the beginning of a head is worth waiting for."""
+        start = bytes(data[at : at + _START_BYTES])
+        if not any(start.startswith(known) or known.startswith(start) for known in _STARTS):
+            return self._leave_to_full_shell()
+        settings = self.hub.settings
+        line_end = data.find(b"\r\n", at)
+        if line_end < 0:
+            line_end = size - data.endswith(b"\r")
+        if line_end - at > settings.url_bytes_max:
+            return self._refuse(LONG_URL)
+        if size - line_end > settings.header_bytes_max + PART_OF_END:
+            return self._refuse(LONG_HEAD)
+        return self._admit_part(data, at)
+
+    def _admit_part(self, data: bytes | bytearray, at: int) -> int:
+        """Wait for the rest of a request, unless too much is being held already (RC-67)."""
+        gate = self.hub.gate
+        if gate.body_bytes >= gate.bytes_max:
+            refusal = gate.refusal()
+            if refusal is not None and not self._pending:
+                v1 = b" /kv/" not in data[at : at + _START_BYTES]
+                return self._refuse(errors.refuse(refusal, v1=v1, write=True))
+        return 0
+
+    def _leave_to_full_shell(self) -> int:
+        self._odd = True
+        self._blocked = bool(self._pending)
+        return 0
+
+    def _tell_live(self, facts: Facts) -> None:
+        """Answer the probe here: the way through the full shell takes three more turns of a busy loop."""
+        self._open_exchange("GET", "/health/live", 0, is_last=facts.close).respond(health.LIVE)
+        self._send()
+
+    def _open_exchange(self, method: str, label: str, size: int, *, is_last: bool) -> Exchange:
+        """Count a complete request, and give its answer a place."""
+        hub = self.hub
+        hub.gate.enter()
+        hub.gate.body_bytes += size
+        exchange = Exchange(self, method, label, size, hub.time())
+        self._pending.append(exchange)
+        self._write_in_progress = method != "GET"
+        self._receiving = False
+        self.deadline = _NEVER
+        if is_last or hub.closing:
+            self._last = True
+        return exchange
+
+    def _begin(self, method: str, target: bytes, body: bytes, facts: Facts) -> None:
+        """Start a complete request."""
+        hub = self.hub
+        gate = hub.gate
+        refusal = gate.refusal()
+        v1 = target.startswith(kv.V1_PREFIX)
+        label, is_last = "/v1/kv/" if v1 else "/kv/", facts.close or refusal is not None
+        exchange = self._open_exchange(method, label, len(body), is_last=is_last)
+        if refusal is not None:
+            exchange.respond(errors.refuse(refusal, v1=v1, write=self._write_in_progress))
+            return
+        path, _, query = target.partition(b"?")
+        try:
+            caller = ANONYMOUS_CALLER
+            if hub.settings.acl_enabled:
+                self._address = self._address or address_of(self._transport)
+                caller = Caller(secret_of(query, facts.secret), self._address, method, label)
+            if hub.clients is not None:
+                hub.clients.admit(self.client, caller.secret, write=self._write_in_progress)
+            operation = kv.parse(method, path, query, body, hub.settings)
+            if isinstance(operation, Response):
+                exchange.respond(operation)
+                return
+            stamp = None
+            if facts.once and self._write_in_progress:
+                resolved = resolve(method, path, query)
+                assert isinstance(resolved, bytes), "else there was an answer"
+                key = facts.once.decode("latin-1")
+                stamp = idempotency.make(key, method, resolved, query, body, hub.settings)
+            respond = exchange.respond
+            if b"pretty" in query and parse_options(query).pretty:
+                respond = exchange.respond_prettified
+            is_alone = gate.requests == 1 and not hub.batches.is_due
+            if is_alone and hub.runner.answer_now(operation, respond, caller):
+                hub.batches.begin()  # whoever else comes in this turn takes the usual way
+            else:
+                exchange.parked = hub.runner.start(operation, respond, stamp, caller)
+        except Exception as error:  # a bug must cost one request, not the connection
+            if exchange.response is not None:
+                raise  # the answer itself could not be sent
+            exchange.respond(errors.refuse(error, v1=v1, write=method != "GET"))
+
+    def flush(self, now: float) -> None:
+        """Write every answer whose turn it is."""
+        pending = self._pending
+        if self.is_lost or not pending or pending[0].response is None:
+            return
+        chunks = []
+        while pending:
+            exchange = pending[0]
+            response = exchange.response
+            if response is None:
+                break
+            pending.popleft()
+            self._give_back(response)
+            last = self._last and not pending
+            if len(response.body) > _COPIED_BYTES_MAX:
+                chunks.append(self.hub.encode(response, last=last, with_body=False))
+                self._send()
+                self._transport.write(b"".join(chunks))
+                self._transport.write(response.body)
+                chunks = []
+            else:
+                chunks.append(self.hub.encode(response, last=last))
+        if chunks:
+            data = chunks[0] if len(chunks) == 1 else b"".join(chunks)
+            size = len(self._outgoing) + len(data)
+            if size <= SMALL_BYTES and self.hub.batches.gathers(self.hub.gate.requests):
+                if not self._outgoing:
+                    self.hub.batches.add(self._send, self.abort)
+                self._outgoing += data
+            else:
+                self._send()
+                self._transport.write(data)
+                if not self.hub.gate.requests:
+                    self.hub.polling.answered()
+        if self._writing_paused:
+            self._owe(self._transport.get_write_buffer_size())
+        if not self._consuming:
+            self._settle(now)
+
+    def _send(self) -> None:
+        """Write the answers that were kept for a batch."""
+        if self._outgoing:
+            data, self._outgoing = self._outgoing, b""
+            self._transport.write(data)
+            if self._writing_paused:
+                self._owe(self._transport.get_write_buffer_size())
+
+    def _settle(self, now: float, *, consumed: bool = False) -> None:
+        """Decide what the connection waits for now.
+
+        Args:
+            now: The loop's time.
+            consumed: The buffer was looked at just now: what it holds cannot start yet.
+        """
+        if self._writing_paused or self._leaving:
+            return
+        if self._buffer and self._blocked and not consumed:
+            self._consume(self._buffer)
+            return
+        if self._pending:
+            return
+        if self._odd:
+            self._hand_over()
+            return
+        if self._last or self._eof:
+            self._leave(now)
+            return
+        if self._reading_paused:
+            self._reading_paused = False
+            self._transport.resume_reading()
+        if not self._buffer:
+            self._receiving = False
+            if self._refusal is None:
+                self.deadline = now + self.hub.settings.idle_timeout_s
+        elif not self._receiving:
+            self._receiving = True
+            self.deadline = now + self.hub.settings.receive_timeout_s
+
+    def _pause_reading(self) -> None:
+        if not self._reading_paused and not self._leaving:
+            self._reading_paused = True
+            self._transport.pause_reading()
+
+    def _hold(self, size: int) -> None:
+        """Account for what the buffer holds."""
+        self.hub.gate.body_bytes += size - self._held
+        self._held = size
+
+    def _owe(self, size: int) -> None:
+        """Account for what the client has not taken of its answers."""
+        self.hub.gate.answer_bytes += size - self._owed
+        self._owed = size
+
+    def _give_back(self, response: Response) -> None:
+        """A large answer leaves for the transport, or for nowhere."""
+        size = len(response.body)
+        if size > LARGE_ANSWER_BYTES:
+            self.hub.gate.answer_bytes -= size
+
+    # --- endings ---------------------------------------------------------------------------
+
+    @property
+    def unsent_bytes(self) -> int:
+        """How much of its answers is still to be sent."""
+        return self._transport.get_write_buffer_size() + len(self._outgoing)
+
+    def _hand_over(self) -> None:
+        """Give the connection, with every byte not used yet, to the full shell."""
+        self._send()
+        if self._writing_paused:
+            return  # the full shell would not know: it gets the connection once the client reads on
+        hub = self.hub
+        data = bytes(self._buffer) + self._received
+        self._buffer = bytearray()
+        self._received = b""
+        self._hold(0)
+        hub.connections.discard(self)
+        self.deadline = _NEVER
+        self._last = self._leaving = self.is_lost = True
+        transport = self._transport
+        if self._reading_paused:
+            transport.resume_reading()
+        protocol = hub.hand_over_to()
+        protocol.once = self._refusal is not None
+        protocol.client = self.client
+        if hub.settings.fast_path and not (self._strange or protocol.once):
+            protocol.give_back = hub.take_back
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        protocol.data_received(data)
+        hub.batches.is_worthwhile |= protocol.is_waiting  # to hand over thousands takes long too
+        if self._eof and not protocol.eof_received():
+            transport.close()
+
+    def _refuse(self, response: Response) -> int:
+        """Answer a request that is not taken at all, and end the connection."""
+        if self._pending:
+            self._blocked = True  # answers leave in order: look again when it is this one's turn
+            return 0
+        self._last = True
+        self._leaving = True
+        self._send()
+        transport = self._transport
+        transport.write(self.hub.encode(response, last=True))
+        self.deadline = self.hub.time() + LINGER_S
+        if transport.can_write_eof():
+            transport.write_eof()
+        else:
+            transport.close()
+        return 0
+
+    def _refuse_connection(self, data: bytes | bytearray, at: int) -> int:
+        """Tell a connection above the bound, in the style of the route that it asked for."""
+        line_end = data.find(b"\r\n", at)
+        if line_end < 0:
+            return 0
+        assert self._refusal is not None, "called for refused connections only"
+        line = bytes(data[at:line_end])
+        if line.startswith(_SPARED):
+            return self._leave_to_full_shell()  # which answers this one request, and closes
+        v1 = b" /v1/" in line
+        write = not line.startswith((b"GET ", b"HEAD ", b"OPTIONS "))
+        return self._refuse(errors.refuse(self._refusal, v1=v1, write=write))
+
+    def _leave(self, now: float) -> None:
+        """Close once the transport has written everything; not later than the write timeout."""
+        self._send()
+        self._leaving = True
+        self.deadline = now + self.hub.settings.write_timeout_s
+        self._transport.close()
+
+    def expire(self) -> None:
+        """The deadline had passed at the last sweep."""
+        if self._received or self.is_lost or self.deadline > self.hub.time():
+            return  # something has come in time
+        if self._leaving or self._writing_paused:
+            self.abort()
+        elif self._receiving:
+            self._refuse(SLOW)
+        else:
+            self._leave(self.hub.time())
+
+    def finish(self) -> None:
+        """Take no further request; close after the answers in progress."""
+        self._read()
+        self._last = True
+        if not (self._pending or self._leaving or self.is_lost):
+            self._leave(self.hub.time())
+
+    def abort(self) -> None:
+        """Cut the connection now."""
+        self._leaving = True
+        self._transport.abort()

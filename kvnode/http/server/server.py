@@ -1,0 +1,185 @@
+"""The listening side: builds both shells, owns the connections, closes in good order."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+
+from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.revocation import Revocations
+from kvnode.http.admission import SLOW_S, Gate
+from kvnode.http.blocking import Blocking
+from kvnode.http.context import HttpContext
+from kvnode.http.listing.list_builder import Lists
+from kvnode.http.metrics import build_registry
+from kvnode.http.request_counters import Recorder
+from kvnode.http.router import Router
+from kvnode.http.routes.table import build_routes
+from kvnode.http.runner import Runner
+from kvnode.http.server.aiohttp_server import App
+from kvnode.http.server.fast_path import Hub
+from kvnode.http.server.rate_limit import ClientLimits
+from kvnode.store.store import Store
+from kvnode.tls.listener import Refusal, TlsListener
+from kvnode.tls.plain import PlainListener
+
+_BACKLOG = 4096
+"""Connections that wait to be accepted; the kernel may allow less. One more is dropped, and its client tries
+again after 1, 3 and 7 s: a kubelet's probe would call the node dead."""
+_HANDSHAKE_S = 10.0
+"""For a client to begin its handshake, and to end it."""
+_UNDER_WAY_S = 0.1
+"""For requests that clients send on open connections while a node closes its port in good order: a connection
+that is closed meanwhile leaves them without an answer."""
+_SENDING_S = 0.01
+"""Between two looks at answers that clients are still taking."""
+_PLAIN_ANSWER = (
+    b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
+    b"Client sent an HTTP request to an HTTPS server.\n"
+)
+"""What Go's server says, and so Consul's."""
+
+
+async def listen(
+    host: str,
+    port: int,
+    make_protocol: Callable[[], asyncio.Protocol],
+    tls: Callable[[], ssl.SSLContext] | None,
+    *,
+    refused: Callable[[Refusal], None] = lambda _: None,
+    handshakes_max: int = 256,
+) -> PlainListener | TlsListener:
+    """Listen for clients, over TLS if there is a context. See ``PlainListener`` and ``TlsListener``.
+
+    Raises:
+        OSError: The address cannot be bound.
+    """
+    listener: PlainListener | TlsListener
+    if tls is None:
+        listener = PlainListener(make_protocol, handshakes_max)
+    else:
+        listener = TlsListener(
+            tls,
+            make_protocol,
+            refused,
+            plain_answer=lambda: _PLAIN_ANSWER,
+            handshake_timeout_s=_HANDSHAKE_S,
+            waiting_max=handshakes_max,
+        )
+    await listener.start(host, port, _BACKLOG)
+    return listener
+
+
+class HttpServer:
+    """One node's HTTP port. ``start``, then ``close``; not to be used again afterwards."""
+
+    def __init__(self, context: HttpContext) -> None:
+        """Build the parts; must be called with the loop running."""
+        settings = context.settings
+        self._settings = settings
+        self.recorder = Recorder()
+        self.gate = Gate(
+            connections_max=settings.http_connections_max,
+            requests_max=settings.requests_max,
+            bytes_max=settings.pending_bytes_max,
+            streams_max=settings.streams_max,
+        )
+        lists = Lists(settings)
+        access = AccessControl(context.replica, settings) if settings.acl_enabled else None
+        loop = asyncio.get_running_loop()
+        revocations = None if access is None else Revocations(context.replica, access.token, loop)
+        self._blocking = Blocking(
+            context.replica, self.gate, lists, turn_s=settings.list_turn_s, revocations=revocations
+        )
+        self._replica, self._access = context.replica, access
+        runner = Runner(context.replica, lists, self._blocking, settings, access, revocations)
+        self.registry = build_registry(context, self.recorder, self.gate)
+        self.router = Router(build_routes(context, lists.shared, self.registry, access))
+        self.clients = (
+            ClientLimits(settings, self.recorder, access) if settings.limits_clients else None
+        )
+        self._app = App(settings, self.router, runner, self.recorder, self.gate, self.clients)
+        self._web_server = self._app.build_server()
+        self._hub = Hub(
+            settings, self.router, runner, self.recorder, self.gate, self.clients, self._web_server
+        )
+        self._server: PlainListener | TlsListener | None = None
+        self._tls, self._tls_refused = context.tls, context.tls_refused
+
+    def public_store(self) -> Store:
+        """Return the store as DNS clients may see it.
+
+        Raises:
+            PermissionDenied: The DNS token or the default token is unknown.
+        """
+        if self._access is None:
+            return self._replica.store
+        return self._access.store(self._settings.acl_dns_token)
+
+    @property
+    def port(self) -> int:
+        """The port that is bound; useful after asking for port 0."""
+        server = self._server
+        assert server is not None, "not started"
+        return server.port
+
+    async def start(self, host: str, port: int) -> None:
+        """Listen, see ``kvnode.net.addresses.listen_hosts``. Port 0 takes a free one.
+
+        Raises:
+            OSError: The address cannot be bound.
+        """
+        self._server = await listen(
+            host,
+            port,
+            self._hub.make_connection,
+            self._tls,
+            refused=self._tls_refused,
+            handshakes_max=self._settings.handshakes_max,
+        )
+        self._hub.start()
+        if self._access is not None:
+            self._access.freshness.start(asyncio.get_running_loop())
+
+    def turn_away(self) -> None:
+        """Answer as before, and end each connection with its next answer: this node is about to stop."""
+        self._app.closing = self._hub.closing = True
+
+    async def close(self) -> None:
+        """Stop listening, finish requests in progress for half of ``shutdown_s``, then cut the rest."""
+        if self._server is None:
+            return
+        if self._access is not None:
+            self._access.freshness.stop()
+        self._server.close()
+        if self._hub.closing and self._hub.connections:
+            await asyncio.sleep(_UNDER_WAY_S)
+        self._app.begin_close()
+        self._hub.begin_close()
+        self._blocking.close()
+        self._web_server.pre_shutdown()
+        deadline = asyncio.get_running_loop().time() + self._settings.shutdown_s / 2
+        await self.gate.wait_idle(self._settings.shutdown_s / 2)
+        await self._wait_sent(deadline)
+        self._hub.close()
+        if isinstance(self._server, TlsListener):
+            await self._server.wait_closed()
+        await self._web_server.shutdown(timeout=0.1)
+        self._server = None
+
+    async def _wait_sent(self, deadline: float) -> None:
+        """Let clients take the rest of their answers, as long as they do take some of it."""
+        time = asyncio.get_running_loop().time
+        before, since = 0, time()
+        while (unsent := self._unsent_bytes()) and (now := time()) < deadline:
+            if unsent != before:
+                before, since = unsent, now
+            elif now - since >= SLOW_S:
+                return
+            await asyncio.sleep(_SENDING_S)
+
+    def _unsent_bytes(self) -> int:
+        transports = [connection.transport for connection in self._web_server.connections]
+        sizes = [one.get_write_buffer_size() for one in transports if one is not None]
+        return self.gate.answer_bytes + self._hub.unsent_bytes + sum(sizes)

@@ -1,0 +1,1 @@
+"""Logging, signal handling and build information of the kvnode process."""

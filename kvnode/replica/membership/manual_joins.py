@@ -1,0 +1,78 @@
+"""Addresses that somebody named by hand (``/agent/join``), besides those that discovery knows."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvnode.errors import BadRequest, KvnodeError
+from kvnode.net.addresses import beside_serf, parse_address
+from kvnode.ports import Done, Hello
+from kvnode.replica.node import Node
+
+ADDRESS_CHARACTERS_MAX: Final = 512
+INVITATIONS_MAX: Final = 16
+"""The newest are tried."""
+ASK_TIMEOUT_S: Final = 2.0
+
+
+class Invitations:
+    """Where an empty node looks for a cluster as well; who belongs together is decided as always."""
+
+    def __init__(self, node: Node) -> None:
+        """Nobody named any."""
+        self._node = node
+        self._addresses: dict[str, None] = {}
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The newest last."""
+        return tuple(self._addresses)
+
+    def add(self, address: str) -> None:
+        """Somebody named an address; the next round asks there too."""
+        if self._node.is_empty and 0 < len(address) <= ADDRESS_CHARACTERS_MAX:
+            self._addresses.pop(address, None)
+            self._addresses[address] = None
+            while len(self._addresses) > INVITATIONS_MAX:
+                del self._addresses[next(iter(self._addresses))]
+
+    def serve_invite(self, sender: Hello, _payload: Any, done: Done[Any]) -> None:
+        """Another node wants this one to look for a cluster where it is itself."""
+        self.add(sender.address)
+        done(True, None)
+
+    def join(self, address: str, done: Done[str]) -> None:
+        """Look at this address as well; see ``ReplicaFacade.join``.
+
+        Two nodes without a cluster learn of each other; a node without one looks where the other is.
+        """
+        node = self._node
+        try:
+            own = parse_address(node.transport.hello.address, 0)
+            given = parse_address(address, own.port)
+        except ValueError as error:
+            node.scheduler.call_soon(done, None, BadRequest(str(error)))
+            return
+        beside = beside_serf(given, own.port, node.settings.serf_port)
+        self._ask(str(given), str(beside) if beside not in (None, own) else "", done)
+
+    def _ask(self, address: str, otherwise: str, done: Done[str]) -> None:
+        transport = self._node.transport
+
+        def answered(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
+            if value is None and otherwise:
+                self._ask(otherwise, "", done)
+                return
+            if value is None:
+                done(None, error)
+                return
+            if not self._node.cluster_id:
+                self.add(address)
+            hello, _ = value
+            if not hello.cluster_id:
+                transport.request_address(
+                    address, "invite", None, ASK_TIMEOUT_S, lambda _value, _error: None
+                )
+            done(hello.name, None)
+
+        transport.request_address(address, "who", None, ASK_TIMEOUT_S, answered)

@@ -1,0 +1,149 @@
+"""Large commands are prepared while other entries are applied, a little in each turn of the loop.
+
+See ``kvnode.store.precompute``. Who leads decides what is prepared (``large_deletions``).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from kvnode.errors import KvnodeError, RemoteProtocolError
+from kvnode.ports import Done, Hello
+from kvnode.raft.types import Index, Term
+from kvnode.replica.codec import decode_foreign
+from kvnode.replica.node import Node
+from kvnode.scheduling.steps import Job, Steps
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDeleteTree
+from kvnode.store.precompute import PreparedEntry, extent_of
+
+
+class Preparer:
+    """Works on what one store prepares."""
+
+    def __init__(self, node: Node, is_applying: Callable[[], bool]) -> None:
+        """Start with nothing to do; do nothing while entries are being applied."""
+        self._node = node
+        self._is_applying = is_applying
+        self._next: tuple[Command, Index] | None = None
+        self._term = Term(0)
+        """In which the newest was ordered: another leader has other plans."""
+        self._at_worker: PreparedEntry | None = None
+        self._asked: tuple[Index, Done[Any]] | None = None
+        """The leader waits for an answer until this entry is prepared."""
+
+    def prepare(self, command: Command, at: Index) -> None:
+        """Prepare the entry ``at``, as soon as nothing is being applied."""
+        self._next = command, at
+        self._term = self._node.raft.term
+        self._node.wake()
+
+    def serve_prepare(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+        """The leader says which tree it is going to delete, and where. Answered once that is prepared."""
+        if self._is_plan(sender, payload):
+            self._prepare_asked(KvDeleteTree(payload[0]), Index(payload[1]), done)
+        else:
+            done(None, None)
+
+    def serve_prepare_command(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+        """The leader says which other large command it is going to propose, and where."""
+        if self._is_plan(sender, payload):
+            try:
+                command = decode_foreign(payload[0], self._node.settings.command_bytes_max)
+            except RemoteProtocolError as error:
+                done(None, error)
+                return
+            if extent_of(command) is not None:
+                self._prepare_asked(command, Index(payload[1]), done)
+                return
+        done(None, None)
+
+    def _prepare_asked(self, command: Command, at: Index, done: Done[Any]) -> None:
+        self._answer()
+        self.prepare(command, at)
+        self._asked = at, done
+
+    def _answer(self) -> None:
+        asked, self._asked = self._asked, None
+        if asked is not None:
+            asked[1](None, None)
+
+    def _is_plan(self, sender: Hello, payload: Any) -> bool:
+        """Whether this comes from the present leader: what it is about, an index and a term."""
+        raft = self._node.raft
+        return (
+            isinstance(payload, (list, tuple))
+            and [type(value) for value in payload] == [bytes, int, int]
+            and (raft.leader_id, raft.term) == (sender.node_id, payload[2])
+        )
+
+    def is_working(self, at: Index) -> bool:
+        """Whether it is worth waiting for what is to be the entry ``at``."""
+        if self._next is not None:
+            return self._next[1] == at
+        prepared = self._node.store.prepared
+        return prepared is not None and prepared.at == at and not prepared.is_ready
+
+    def resume(self) -> None:
+        """Take this turn's share.
+
+        Raises:
+            MustStop: As ``Store.apply_batch``.
+        """
+        node, store = self._node, self._node.store
+        if self._asked is not None and not self.is_working(self._asked[0]):
+            self._answer()
+        if self._is_applying():
+            return
+        if store.leftovers:
+            self._free(store.leftovers)
+            return
+        prepared = store.prepared
+        if self._next is not None and (prepared is None or prepared.at > node.raft.log.last_index):
+            # What is prepared for an entry that is in the log already is needed first.
+            (command, at), self._next = self._next, None
+            # A table comes with a flush, after which RocksDB may rewrite all that is about to be deleted.
+            # A volume that is nearly full has no room for that.
+            if at > store.applied_index and not node.write_refusal:
+                store.prepare(command, at)
+            prepared = store.prepared
+        if prepared is None:
+            return
+        if node.raft.term != self._term:
+            store.forget_prepared()
+            return
+        if prepared.is_ready or prepared is self._at_worker:
+            return
+        try:
+            job = node.work_on(prepared.steps)
+        except StopIteration:
+            job = None
+        if job is not None:
+            self._delegate(prepared, job)
+        else:
+            node.wake()
+
+    def _free(self, leftovers: deque[Steps[None]]) -> None:
+        """Take this turn's share of freeing what a large command has left: nobody waits for that."""
+        node = self._node
+        try:
+            node.work_on(leftovers[0])
+        except StopIteration:
+            leftovers.popleft()
+        node.wake()
+
+    def _delegate(self, prepared: PreparedEntry, job: Job) -> None:
+        node = self._node
+
+        def done(_value: None, error: KvnodeError | None) -> None:
+            if prepared is not self._at_worker or node.stopped:
+                return
+            self._at_worker = None
+            if error is not None and prepared is node.store.prepared:
+                node.fail_job(error, "an entry could not be prepared")
+            node.wake()
+
+        self._at_worker = prepared
+        node.worker.submit(job, done)

@@ -1,0 +1,236 @@
+"""Reads of the registry, and the indexes that belong to them.
+
+The index of a read is the one of Consul's state store: of the table, or of the service; of a service that
+has no instance, the index at which any service last lost its last one, or that of the tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from itertools import islice
+from typing import NamedTuple, TypeVar
+
+from kvnode.store.encoding.catalog import (
+    CHECK_INDEX,
+    EXTINCTION_INDEX,
+    NODE_INDEX,
+    SERVICE_INDEX,
+    Check,
+    Node,
+    Service,
+    check_key,
+    decode_check,
+    decode_node,
+    decode_service,
+    fold,
+    folded_id,
+    node_key,
+    service_key,
+)
+from kvnode.store.encoding.records import (
+    BY_NAME,
+    BY_SERVICE,
+    CHECKS,
+    INDEXES,
+    NODES,
+    SERVICES,
+    decode_tombstone,
+    find,
+    key_range,
+)
+from kvnode.store.engine import Row, Source
+
+T = TypeVar("T")
+
+EachRow = Callable[[bytes, bytes], Iterator[Row | None]]
+"""Yields the rows of a range a few at a time, see ``View.each_row``."""
+
+
+class Instance(NamedTuple):
+    """A service with its node and, where they were asked for, the checks that say how it is."""
+
+    node: Node
+    service: Service
+    checks: tuple[Check, ...]
+    """Those of the node first."""
+
+
+class Registry:
+    """The registry at one moment. Cheap; reads what it is asked for, and keeps nothing.
+
+    What begins with ``each_`` is for reads that may be long: others may run between two items, and None comes
+    for a row that is hidden or gone.
+    """
+
+    __slots__ = ("_each_row", "_source")
+
+    def __init__(self, source: Source, each_row: EachRow | None = None) -> None:
+        """Read from ``source``; without ``each_row`` all rows of a read are fetched at its begin."""
+        self._source = source
+        self._each_row = each_row
+
+    # -- one ----------------------------------------------------------------------------------------
+
+    def node(self, name: str) -> Node | None:
+        """Return a node, or None."""
+        return self._get(node_key(name), decode_node)
+
+    def service(self, node: str, service_id: str) -> Service | None:
+        """Return a service of a node, or None."""
+        return self._get(service_key(node, service_id), decode_service)
+
+    def check(self, node: str, check_id: str) -> Check | None:
+        """Return a check of a node, or None."""
+        return self._get(check_key(node, check_id), decode_check)
+
+    def _get(self, raw: bytes, decode: Callable[[bytes, bytes], T]) -> T | None:
+        return find(self._source.get, raw, decode)
+
+    # -- many ---------------------------------------------------------------------------------------
+
+    def nodes(self) -> list[Node]:
+        """Return all nodes by name."""
+        return list(filter(None, self.each_node()))
+
+    def each_node(self) -> Iterator[Node | None]:
+        """Yield them."""
+        return self._decoded(NODES, b"", decode_node)
+
+    def nodes_with(self, ids: Iterable[str]) -> list[Node]:
+        """Return the nodes that have one of these ids, in any case, by name. Only they are decoded."""
+        wanted = set(map(fold, ids))
+        with closing(self._source.scan(*key_range(NODES, b""))) as rows:
+            found = [row for row in rows if folded_id(row[1]) in wanted]
+        return [decode_node(*row) for row in sorted(found)]
+
+    def nodes_after(self, after: Node | None, limit: int) -> list[Node]:
+        """Return a page of them; ``after`` is the last one of the page before."""
+        last = b"" if after is None else node_key(after.name)
+        return [decode_node(*row) for row in self._page(NODES, b"", last, limit)]
+
+    def services(self, node: str | None = None) -> Iterator[Service]:
+        """Yield the services of a node, or all, by node and id."""
+        return filter(None, self.each_service(node))
+
+    def each_service(self, node: str | None = None) -> Iterator[Service | None]:
+        """Yield them."""
+        return self._decoded(SERVICES, _under(node), decode_service)
+
+    def each_service_named(self, node: str, name: str) -> Iterator[Service | None]:
+        """Yield the services of a node that have a name, by id."""
+        begin = len(BY_NAME + fold(name)) + 1
+        for row in self._rows(BY_NAME, fold(name, node) + b"\0"):
+            yield None if row is None else self._get(SERVICES + row[0][begin:], decode_service)
+
+    def checks(self, node: str | None = None) -> Iterator[Check]:
+        """Yield the checks of a node, or all, by node and id."""
+        return filter(None, self.each_check(node))
+
+    def each_check(self, node: str | None = None) -> Iterator[Check | None]:
+        """Yield them."""
+        return self._decoded(CHECKS, _under(node), decode_check)
+
+    def checks_after(self, after: Check | None, limit: int, node: str | None = None) -> list[Check]:
+        """Return a page of them; ``after`` is the last one of the page before."""
+        last = b"" if after is None else check_key(after.node, after.check_id)
+        return [decode_check(*row) for row in self._page(CHECKS, _under(node), last, limit)]
+
+    def _page(self, table: bytes, prefix: bytes, last: bytes, limit: int) -> list[Row]:
+        start, stop = key_range(table, prefix)
+        with closing(self._source.scan(last + b"\0" if last else start, stop)) as rows:
+            return list(islice(rows, limit))
+
+    def _decoded(
+        self, table: bytes, prefix: bytes, decode: Callable[[bytes, bytes], T]
+    ) -> Iterator[T | None]:
+        for row in self._rows(table, prefix):
+            yield None if row is None else decode(*row)
+
+    def _rows(self, table: bytes, prefix: bytes) -> Iterator[Row | None]:
+        start, stop = key_range(table, prefix)
+        if self._each_row is not None:
+            return self._each_row(start, stop)
+        return iter(sorted(self._source.scan(start, stop)))  # a batch begins with what it wrote
+
+    def checks_of(self, node: str, service_id: str) -> list[Check]:
+        """Return the checks of a service by id; an empty service id: of the node itself."""
+        ids = self.rest(BY_SERVICE, fold(node, service_id) + b"\0")
+        raws = [CHECKS + fold(node) + b"\0" + check_id for check_id in ids]
+        found = [self._get(raw, decode_check) for raw in raws]
+        return [check for check in found if check is not None]
+
+    def each_check_of_service(self, name: str) -> Iterator[Check | None]:
+        """Yield the checks of every instance of a service by node and id."""
+        node = ""
+        of_node: list[Check] = []
+        for instance in self.each_instance(name):
+            yield None
+            if instance is None:
+                continue
+            if instance.node.name != node:
+                yield from sorted(of_node, key=_check_id)
+                node, of_node = instance.node.name, []
+            of_node += self.checks_of(node, instance.service.service_id)
+        yield from sorted(of_node, key=_check_id)
+
+    def instances(self, name: str, *, checks: bool = False) -> list[Instance]:
+        """Return the instances of a service by node and id."""
+        return list(filter(None, self.each_instance(name, checks=checks)))
+
+    def each_instance(self, name: str, *, checks: bool = False) -> Iterator[Instance | None]:
+        """Yield them."""
+        prefix = fold(name) + b"\0"
+        begin = len(BY_NAME) + len(prefix)
+        folded, node = b"", None
+        of_node: list[Check] = []
+        for row in self._rows(BY_NAME, prefix):
+            place = b"" if row is None else row[0][begin:]
+            service = self._get(SERVICES + place, decode_service)
+            if service is not None and place.partition(b"\0")[0] != folded:
+                folded, node = place.partition(b"\0")[0], self.node(service.node)
+                of_node = self.checks_of(service.node, "") if checks else []
+            if service is None or node is None:
+                yield None
+                continue
+            own = self.checks_of(service.node, service.service_id) if checks else ()
+            yield Instance(node, service, (*of_node, *own))
+
+    def rest(self, table: bytes, prefix: bytes) -> list[bytes]:
+        """Return what stands behind a prefix in a derived table, in order."""
+        start, stop = key_range(table, prefix)
+        return sorted(raw[len(start) :] for raw, _ in self._source.scan(start, stop))
+
+    # -- indexes ------------------------------------------------------------------------------------
+
+    def index(self, *names: str) -> int:
+        """Return the highest of some indexes; 0 when none was ever moved."""
+        found = [self._get(INDEXES + fold(name), decode_tombstone) for name in names]
+        return max((index for index in found if index is not None), default=0)
+
+    def newest_index(self) -> int:
+        """Return the index of the last change of any node, service or check.
+
+        The index of a single service says less: it stays when a check goes over to another service.
+        """
+        return self.index(NODE_INDEX, SERVICE_INDEX, CHECK_INDEX)
+
+    def service_index(self, name: str, *, checks: bool = False) -> int:
+        """Return the index of a read of the instances of a service, with or without their checks."""
+        start, stop = key_range(BY_NAME, fold(name) + b"\0")
+        with closing(self._source.scan(start, stop)) as rows:
+            exists = next(rows, None) is not None
+        found = 0 if exists else self.index(EXTINCTION_INDEX)
+        found = found or self.index(f"service.{name}")
+        if found:
+            return found
+        tables = (NODE_INDEX, SERVICE_INDEX, CHECK_INDEX)
+        return self.index(*(tables if checks else tables[:2]))
+
+
+def _check_id(check: Check) -> bytes:
+    return fold(check.check_id)
+
+
+def _under(node: str | None) -> bytes:
+    return b"" if node is None else fold(node) + b"\0"

@@ -1,0 +1,454 @@
+"""What registrations do to the data. Deterministic: RC-28.
+
+The rules are those of Consul's state store, also for indexes: each kind of read has an index of its own
+(``touch``), a registration that changes nothing moves none, a change of a node or of its checks moves
+those of its services. Sessions end in the very entry in which a check of theirs turns critical or goes, or
+their node goes.
+
+Time is the leader's: what is here never asks what time it is (RC-61).
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Annotated, Final, NamedTuple
+
+from kvnode.scheduling.steps import Steps
+from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.changes import CheckChange, RegistryChange
+from kvnode.store.commands.base import applies
+from kvnode.store.commands.sessions import SessionDestroy, destroy_session
+from kvnode.store.encoding.catalog import (
+    CHECK_INDEX,
+    CRITICAL,
+    EXTINCTION_INDEX,
+    MEMBER_CHECK,
+    NODE_INDEX,
+    SERVICE_INDEX,
+    Check,
+    Node,
+    Record,
+    Service,
+    check_key,
+    decode_check,
+    decode_node,
+    decode_service,
+    encode_record,
+    fold,
+    forget_decoded,
+    node_key,
+    service_key,
+)
+from kvnode.store.encoding.records import (
+    BOUND,
+    BY_NAME,
+    BY_SERVICE,
+    CHECKS,
+    INDEXES,
+    NODES,
+    SERVICES,
+    decode_tombstone,
+    encode_tombstone,
+    find,
+    key_range,
+)
+from kvnode.store.encoding.validation import FullName, Name, at_most
+from kvnode.store.engine import Row
+from kvnode.store.results import RefusalReason, Refused, Result
+
+_NO_NODE = "Missing node registration"
+_NO_SERVICE = "Missing service registration"
+
+
+class RegistrationRefused(Exception):
+    """The registration is refused with this text, and nothing of it remains."""
+
+    def __init__(self, reason: str, text: str = "") -> None:
+        """``text``: what whoever registers is told, if that is more than the reason."""
+        super().__init__(text or reason)
+        self.reason = reason
+
+
+CHECKS_AT_ONCE_MAX: Final = 1024
+"""Checks in one registration."""
+
+
+class Register(NamedTuple):
+    """Register a node, a service and checks on it, all or nothing.
+
+    Result: True, or ``Refused`` with a text that says why. What is registered already and is
+    the same keeps its indexes and wakes nobody. The indexes inside the records are ignored.
+    """
+
+    node: FullName
+    """Name of the node that service and checks belong to."""
+    record: Node | None = None
+    """The node itself. None: it must exist, and stays as it is."""
+    service: Service | None = None
+    checks: Annotated[tuple[Check, ...], at_most(CHECKS_AT_ONCE_MAX)] = ()
+    skip_node_update: bool = False
+    """A node that exists stays as it is, whatever ``record`` says."""
+    keep_status: bool = False
+    """A check that exists keeps its status and output, as an agent's do when they are registered again."""
+    replace_checks: bool = False
+    """Further local checks of the service are removed."""
+    forced: bool = False
+    """Set by the leader for members: the node's name may pass to another node id."""
+
+
+@applies(Register, 11, adds_data=True)
+def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
+    """Register a node, a service, checks."""
+    part = batch.fork()
+    try:
+        yield from register_in(part, index, command)
+    except RegistrationRefused as refusal:
+        return Result(Refused(RefusalReason.REGISTRY, key=str(refusal).encode()), index)
+    batch.merge(part)
+    return Result(True, index)
+
+
+def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
+    """Do so in a part of a batch, which is thrown away if this raises.
+
+    Raises:
+        RegistrationRefused: Something is not registered, or a name is taken.
+    """
+    found = Registry(batch).node(command.node)
+    if command.record is not None and not (found is not None and command.skip_node_update):
+        yield from _set_node(batch, index, command.record, found, forced=command.forced)
+    elif found is None:
+        raise RegistrationRefused(_NO_NODE)
+    if command.service is not None:
+        yield from _set_service(batch, index, command.service)
+    for check in command.checks:
+        yield from set_check(batch, index, check, keep_status=command.keep_status)
+        yield
+    if command.service is not None and command.replace_checks:
+        kept = {fold(check.check_id) for check in command.checks}
+        for check in (yield from _checks_of(batch, command.node, command.service.service_id)):
+            if check.is_local and fold(check.check_id) not in kept:
+                yield from remove_check(batch, index, check)
+
+
+class Deregister(NamedTuple):
+    """Remove a service with its checks, or a check, or a node with everything on it.
+
+    Result: True, also when there is none. Sessions that are bound to what goes end in this entry.
+    """
+
+    node: FullName
+    service_id: Name = ""
+    check_id: Name = ""
+    """Only if ``service_id`` is empty."""
+    if_critical: Name = ""
+    """Only if this check of the node is critical. Set by the leader, which saw it be so for long."""
+    keeps_unbound: bool = False
+    """Of a node: sessions that named no check survive. Set by the leader when a member has left: such
+    sessions do not depend on a node."""
+
+
+@applies(Deregister, 12)
+def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
+    """Remove a service, a check or a node."""
+    if (done := (yield from batch.as_prepared(index, command))) is not None:
+        return done
+    node, service_id, check_id, if_critical, keeps_unbound = command
+    if if_critical:
+        check = Registry(batch).check(node, if_critical)
+        if check is None or check.status != CRITICAL or check.service_id != service_id:
+            return Result(True, index)
+    if service_id:
+        service = Registry(batch).service(node, service_id)
+        if service is not None:
+            yield from remove_service(batch, index, service)
+    elif check_id:
+        check = Registry(batch).check(node, check_id)
+        if check is not None:
+            yield from remove_check(batch, index, check)
+    else:
+        found = Registry(batch).node(node)
+        if found is not None:
+            yield from remove_node(batch, index, found, keeps_unbound=keeps_unbound)
+    return Result(True, index)
+
+
+class UpdateCheck(NamedTuple):
+    """Say what a local check has found. Result: True, or False when there is no such check."""
+
+    node: FullName
+    check_id: FullName
+    type: str
+    """It must be of this type: ``ttl``, ``http``, ``tcp``."""
+    status: str
+    output: str
+
+
+@applies(UpdateCheck, 13)
+def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result]:
+    """Note what a local check has found."""
+    check = Registry(batch).check(command.node, command.check_id)
+    if check is None or not check.is_local or check.type != command.type:
+        return Result(False, index)
+    check = check._replace(status=command.status, output=command.output)
+    yield from set_check(batch, index, check)
+    return Result(True, index)
+
+
+# -- reading ----------------------------------------------------------------------------------------
+
+
+def _rows(batch: Batch, table: bytes, prefix: bytes) -> Steps[list[Row]]:
+    """Return the rows under a prefix in order, a row per step."""
+    found: list[Row] = []
+    with closing(batch.scan(*key_range(table, prefix))) as rows:
+        for row in rows:
+            found.append(row)
+            yield
+    found.sort()  # a batch begins with what it wrote
+    return found
+
+
+def _checks_of(batch: Batch, node: str, service_id: str) -> Steps[list[Check]]:
+    """Return the checks of a service by id."""
+    prefix = fold(node, service_id) + b"\0"
+    found: list[Check] = []
+    for row, _ in (yield from _rows(batch, BY_SERVICE, prefix)):
+        raw = CHECKS + fold(node) + b"\0" + row[len(BY_SERVICE) + len(prefix) :]
+        if (check := find(batch.get, raw, decode_check)) is not None:
+            found.append(check)
+        yield
+    return found
+
+
+# -- indexes ----------------------------------------------------------------------------------------
+
+
+def service_index_name(name: str) -> str:
+    """Return the name of the index of reads of one service."""
+    return f"service.{name}"
+
+
+def touch(batch: Batch, index: int, name: str) -> None:
+    """Move the index of a kind of read, and tell who waits for it."""
+    raw = INDEXES + fold(name)
+    old = batch.get(raw)
+    if old is None or decode_tombstone(raw, old) != index:
+        batch.put(raw, encode_tombstone(raw, index), old)
+        batch.changes.append(RegistryChange(index, raw[1:]))
+
+
+def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
+    """Move the index of every service on a node, once for each entry.
+
+    A service that the entry writes afterwards moves its own index, so a second pass would change nothing.
+    """
+    if batch.touched_nodes.get(fold(node)) == index:
+        return
+    batch.touched_nodes[fold(node)] = index
+    for row in (yield from _rows(batch, SERVICES, fold(node) + b"\0")):
+        touch(batch, index, service_index_name(decode_service(*row).name))
+        yield
+
+
+def _gone(batch: Batch, index: int, name: str) -> Steps[None]:
+    """An instance of a service is gone; perhaps it was the last one."""
+    prefix = fold(name) + b"\0"
+    start = BY_NAME + prefix
+    known = batch.instances.get(start)
+    if known is None:
+        with closing(batch.scan(*key_range(BY_NAME, prefix))) as rows:
+            known = next((raw for raw, _ in rows), None)
+    elif batch.get(known) is None:
+        # The last one: a node's services go in order, and so this is asked once and not for each.
+        left = yield from _rows(batch, BY_NAME, prefix)
+        known = left[-1][0] if left else None
+    if known is not None:
+        batch.instances[start] = known
+        touch(batch, index, service_index_name(name))
+        return
+    raw = INDEXES + fold(service_index_name(name))
+    old = batch.get(raw)
+    if old is not None:
+        batch.remove(raw, old)
+    batch.changes.append(RegistryChange(index, raw[1:]))
+    touch(batch, index, EXTINCTION_INDEX)
+
+
+# -- writing ----------------------------------------------------------------------------------------
+
+
+def _put(batch: Batch, raw: bytes, record: Record) -> None:
+    batch.put(raw, encode_record(raw, record), batch.get(raw))
+
+
+def _drop(batch: Batch, raw: bytes) -> None:
+    old = batch.get(raw)
+    assert old is not None, "it was just read"
+    batch.remove(raw, old)
+    forget_decoded(raw)
+
+
+def _set_node(
+    batch: Batch, index: int, node: Node, found: Node | None, *, forced: bool
+) -> Steps[None]:
+    if found is not None and _stands(node, found):
+        return
+    if node.node_id and (found is None or found.node_id != node.node_id):
+        for row in (yield from _rows(batch, NODES, b"")):
+            yield
+            other = decode_node(*row)
+            if fold(other.name) == fold(node.name):
+                if other.node_id and not forced and _is_healthy(batch, other.name):
+                    reason = _reserved(node, other)
+                    raise RegistrationRefused(reason, f"failed inserting node: {reason}")
+            elif other.node_id == node.node_id:
+                # The node has a new name (Consul: its old one goes, with everything on it).
+                found = other
+                yield from remove_node(batch, index, other, keeps_unbound=False)
+    create = found.create_index if found is not None else index
+    _put(batch, node_key(node.name), node._replace(create_index=create, modify_index=index))
+    touch(batch, index, NODE_INDEX)
+    yield from _touch_services_of(batch, index, node.name)
+
+
+def _reserved(node: Node, other: Node) -> str:
+    return (
+        f'Error while renaming Node ID: "{node.node_id}" ({node.address}): '
+        f"Node name {node.name} is reserved by node {other.node_id} with name {other.name} "
+        f"({other.address})"
+    )
+
+
+def _is_healthy(batch: Batch, node: str) -> bool:
+    check = Registry(batch).check(node, MEMBER_CHECK)
+    return check is not None and check.status != CRITICAL
+
+
+def _stands(wanted: Node | Service | Check, found: Node | Service | Check) -> bool:
+    """Whether only the indexes would change."""
+    return wanted == found._replace(
+        create_index=wanted.create_index, modify_index=wanted.modify_index
+    )
+
+
+def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
+    raw = service_key(service.node, service.service_id)
+    found = Registry(batch).service(service.node, service.service_id)
+    if found is not None and _stands(service, found):
+        return
+    create = index if found is None else found.create_index
+    _put(batch, raw, service._replace(create_index=create, modify_index=index))
+    end = b"\0" + raw[1:]
+    batch.overlay[BY_NAME + fold(service.name) + end] = b""
+    touch(batch, index, SERVICE_INDEX)
+    touch(batch, index, service_index_name(service.name))
+    if found is not None and fold(found.name) != fold(service.name):
+        batch.overlay[BY_NAME + fold(found.name) + end] = None
+        yield from _gone(batch, index, found.name)
+
+
+def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = False) -> Steps[None]:
+    """Write a check; sessions that are bound to it end if it is critical now.
+
+    Raises:
+        RegistrationRefused: There is no such node or service.
+    """
+    node = Registry(batch).node(check.node)
+    if node is None:
+        text = f"failed inserting check: {_NO_NODE} on node {_quoted(check.node)}"
+        raise RegistrationRefused(_NO_NODE, text)
+    found = Registry(batch).check(check.node, check.check_id)
+    if check.service_id:
+        service = Registry(batch).service(check.node, check.service_id)
+        if service is None:
+            raise RegistrationRefused(_NO_SERVICE, _no_service(check))
+        check = check._replace(service_name=service.name, service_tags=service.tags)
+    if keep_status and found is not None:
+        check = check._replace(status=found.status, output=found.output)
+    if check.status == CRITICAL:
+        yield from _end_sessions(batch, index, check.node, check.check_id)
+    batch.changes.append(CheckChange(check))
+    if found is not None and _stands(check, found):
+        return
+    create = index if found is None else found.create_index
+    raw = check_key(check.node, check.check_id)
+    _put(batch, raw, check._replace(create_index=create, modify_index=index))
+    if found is not None:
+        batch.overlay[_by_service(found)] = None
+    batch.overlay[_by_service(check)] = b""
+    yield from _check_touched(batch, index, check)
+
+
+def _no_service(check: Check) -> str:
+    if check.is_local:
+        return f"ServiceID {_quoted(check.service_id)} does not exist"
+    return f"failed inserting check: {_NO_SERVICE} on node {_quoted(check.node)}"
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _by_service(check: Check) -> bytes:
+    return BY_SERVICE + fold(check.node, check.service_id, check.check_id)
+
+
+def _check_touched(batch: Batch, index: int, check: Check) -> Steps[None]:
+    touch(batch, index, CHECK_INDEX)
+    if check.service_id:
+        touch(batch, index, service_index_name(check.service_name))
+    else:
+        yield from _touch_services_of(batch, index, check.node)
+
+
+def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
+    """Remove a check that is there."""
+    yield from _check_touched(batch, index, check)
+    if not check.service_id:
+        touch(batch, index, SERVICE_INDEX)
+    _drop(batch, check_key(check.node, check.check_id))
+    batch.overlay[_by_service(check)] = None
+    batch.changes.append(CheckChange(check._replace(status="", is_local=False)))
+    yield
+    yield from _end_sessions(batch, index, check.node, check.check_id)
+
+
+def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
+    """Remove a service that is there, and its checks."""
+    for check in (yield from _checks_of(batch, service.node, service.service_id)):
+        yield from remove_check(batch, index, check)
+    raw = service_key(service.node, service.service_id)
+    _drop(batch, raw)
+    batch.overlay[BY_NAME + fold(service.name) + b"\0" + raw[1:]] = None
+    touch(batch, index, SERVICE_INDEX)
+    touch(batch, index, CHECK_INDEX)
+    yield from _gone(batch, index, service.name)
+    yield
+
+
+def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) -> Steps[None]:
+    """Remove a node that is there, and everything on it."""
+    prefix = fold(node.name) + b"\0"
+    # Before any is gone: a scan passes over all that the batch has removed in one step.
+    checks = yield from _rows(batch, CHECKS, prefix)
+    for row in (yield from _rows(batch, SERVICES, prefix)):
+        yield from remove_service(batch, index, decode_service(*row))
+    for raw, record in checks:
+        if batch.get(raw) is not None:
+            yield from remove_check(batch, index, decode_check(raw, record))
+        yield
+    _drop(batch, node_key(node.name))
+    touch(batch, index, NODE_INDEX)
+    if not keeps_unbound:
+        yield from _end_sessions(batch, index, node.name, "")
+
+
+def _end_sessions(batch: Batch, index: int, node: str, check_id: str) -> Steps[None]:
+    """End the sessions that are bound to a check; an empty id: to the node."""
+    prefix = fold(node, check_id) + b"\0"
+    for raw, _ in (yield from _rows(batch, BOUND, prefix)):
+        session_id = raw[len(BOUND) + len(prefix) :].decode("ascii")
+        yield from destroy_session(batch, index, SessionDestroy(session_id))
+        yield

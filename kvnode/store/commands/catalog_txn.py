@@ -1,0 +1,92 @@
+"""What a transaction's operations on nodes, services and checks do: the same as registrations. Deterministic:
+RC-28.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from kvnode.scheduling.steps import Steps
+from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.catalog import (
+    Deregister,
+    Register,
+    RegistrationRefused,
+    deregister,
+    register_in,
+)
+from kvnode.store.encoding.catalog import (
+    AnyRecord,
+    Check,
+    Node,
+    Record,
+    Service,
+    decode_node,
+    fold,
+    folded_id,
+)
+from kvnode.store.encoding.records import NODES, find, key_range
+
+
+def find_record(registry: Registry, wanted: AnyRecord) -> Record | None:
+    """Return what is registered under the names in ``wanted``."""
+    match wanted.one:
+        case Node() as node:
+            return registry.node(node.name)
+        case Service() as service:
+            return registry.service(service.node, service.service_id)
+        case Check() as check:
+            return registry.check(check.node, check.check_id)
+
+
+def find_by_id(batch: Batch, node_id: str, ids: dict[bytes, bytes]) -> Steps[Node | None]:
+    """Return the first node by name that has an id, in any case.
+
+    ``ids``: the raw keys of all nodes are read into it at the first time, so that many look-ups cost no more
+    than one: whoever changes a node has to clear it.
+    """
+    if not ids:
+        with closing(batch.scan(*key_range(NODES, b""))) as rows:
+            for raw, record in rows:
+                folded = folded_id(record)
+                ids[folded] = min(raw, ids.get(folded, raw))  # a batch begins with what it wrote
+                yield
+    found = ids.get(fold(node_id))
+    return None if found is None else find(batch.get, found, decode_node)
+
+
+def registering(wanted: AnyRecord) -> Register:
+    """Return the command that does the same as an operation that sets a record."""
+    match wanted.one:
+        case Node() as node:
+            return Register(node.name, node)
+        case Service() as service:
+            return Register(service.node, service=service)
+        case Check() as check:
+            return Register(check.node, checks=(check,))
+
+
+def deregistering(wanted: AnyRecord) -> Deregister:
+    """Return the command that does the same as an operation that deletes a record."""
+    match wanted.one:
+        case Node() as node:
+            return Deregister(node.name)
+        case Service() as service:
+            return Deregister(service.node, service_id=service.service_id)
+        case Check() as check:
+            return Deregister(check.node, check_id=check.check_id)
+
+
+def set_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[str]:
+    """Write a record. Return why that is refused, or nothing; a part of it may be written then."""
+    try:
+        yield from register_in(batch, index, registering(wanted))
+    except RegistrationRefused as refusal:
+        return refusal.reason
+    return ""
+
+
+def delete_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[None]:
+    """Delete a record, with all that depends on it, if it is there."""
+    yield from deregister(batch, index, deregistering(wanted))

@@ -1,0 +1,550 @@
+"""Replaces the state with the content of an archive, at one index (decision 0009).
+
+The content goes through the log in *pieces*, which are *staged* in a table that no read uses. One final entry
+switches to it. Nothing has changed before that entry and everything has after it, on every node, whichever
+leaders and processes fail in between.
+
+The final entry may write a million rows, so it is not applied like other entries. A worker thread builds a
+new engine from the staged rows (``Rebuild``), mostly while pieces are still arriving. The replica then makes
+that engine current in one durable step and passes it to ``Store.replace``. A crash before that step leaves
+the old engine, and the entry is applied again.
+
+Pieces hold rows of the tables in ``ORDER``, each table in byte order. Derived tables are computed here.
+Cluster parameters, events and idempotency keys are never replaced, and the history of keys starts again.
+
+There are two kinds of restore:
+
+- A *complete* restore (feature level 2) starts with a ``header_row``. It also replaces the catalog, the
+  prepared queries and optionally the ACLs (``restore_catalog``). Records keep their indexes, and the data
+  index continues above the index in the header.
+- Without a header, only sessions, lock-delays and keys are replaced. The data index continues as before, and
+  an index of the archive that is higher is lowered to the index of the restore.
+
+The index of a read is never below that of the last restore (``Store.restored_index``), so all watchers wake.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from struct import Struct
+from struct import error as StructError
+from typing import Annotated, Final, NamedTuple
+
+from kvnode.errors import CorruptLog, InvariantBroken
+from kvnode.feature_levels import since
+from kvnode.store.batch import Batch
+from kvnode.store.changes import StagingChange
+from kvnode.store.commands.acl import RULES_CHANGED, read_acl_index
+from kvnode.store.commands.base import applies
+from kvnode.store.commands.restore_catalog import AclMode, CatalogMerge, checks_of
+from kvnode.store.encoding.catalog import CRITICAL, bound_keys, decode_check, fold
+from kvnode.store.encoding.records import (
+    ACL,
+    BY_NAME,
+    BY_SERVICE,
+    CHECKS,
+    DELAY_ORDER,
+    DELAYS,
+    DELETE,
+    DIGEST_MASK,
+    EVENTS,
+    HELD,
+    IDEMPOTENCY_COUNT,
+    IDEMPOTENCY_KEYS,
+    IDEMPOTENCY_ORDER,
+    INDEXES,
+    KEY_HEAD,
+    KEY_TTL,
+    KEY_VERSION,
+    KV,
+    MARK_BYTES,
+    MARKED,
+    META_KEY,
+    NODES,
+    PARAMETERS,
+    RESTORE,
+    SERVICES,
+    SESSION_ID_CHARACTERS,
+    SESSIONS,
+    TTLS,
+    Meta,
+    NumbersRecord,
+    Session,
+    decode_delay,
+    decode_key,
+    decode_meta,
+    decode_session,
+    encode_delay,
+    encode_key,
+    encode_session,
+    key_range,
+    mark_of,
+    order_key,
+    ttl_of,
+)
+from kvnode.store.encoding.validation import SessionId, one_of
+from kvnode.store.engine import Engine, EngineSnapshot, Row
+from kvnode.store.results import RefusalReason, Refused, Result
+from kvnode.store.snapshot import Batches, check_empty, read_chunk
+
+DONE_KEY: Final = RESTORE + b"\0"
+"""Which restore was the last one, and at which index."""
+HEAD_KEY: Final = RESTORE + b"\1"
+"""Which restore is being staged, and how many pieces there are."""
+PIECES: Final = RESTORE + b"\2"
+"""Table of pieces: this + number as 8 big-endian bytes -> the piece."""
+_NUMBER: Final = Struct(">Q")
+_NOTE: Final = Struct("<B36sQ")
+"""Version, id, number."""
+_VERSION: Final = 1
+HEADER_KEY: Final = RESTORE + b"\3"
+"""Raw key of the first staged row of a complete restore. The row exists only inside the first piece."""
+_HEADER_VERSION: Final = 1
+_HEADER: Final = NumbersRecord("Q", _HEADER_VERSION, "the header of a restore")
+LEVELS: Final = {"HEADER_KEY": 2, "_HEADER_VERSION": 2}
+"""See ``kvnode.feature_levels``."""
+_MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
+"""The tables that only a complete restore may stage."""
+ORDER: Final = (RESTORE, *_MERGED, SESSIONS, DELAYS, KV)
+"""The tables that pieces may hold, in the required order."""
+KEPT: Final = (PARAMETERS, EVENTS, IDEMPOTENCY_KEYS, IDEMPOTENCY_COUNT, IDEMPOTENCY_ORDER)
+"""Tables that no restore changes. Idempotency keys stay so that a retried write is not executed again."""
+_KEPT_WITHOUT_HEADER: Final = (*_MERGED, INDEXES, BY_NAME, BY_SERVICE)
+
+
+def header_row(highest_index: int) -> Row:
+    """Return the first row of a complete restore, which takes effect at an index above ``highest_index``.
+
+    No staged record may have a higher index. Stage this row only at feature level 2 or above.
+    """
+    return HEADER_KEY, _HEADER.encode(HEADER_KEY, highest_index)
+
+
+class Note(NamedTuple):
+    """A restore, and its index or its number of pieces."""
+
+    restore_id: str
+    number: int
+
+
+def read_note(get: Callable[[bytes], bytes | None], raw: bytes) -> Note | None:
+    """Read ``DONE_KEY`` or ``HEAD_KEY``; None: there is none.
+
+    Raises:
+        CorruptLog: The record is of no known form.
+    """
+    record = get(raw)
+    if record is None:
+        return None
+    try:
+        version, restore_id, number = _NOTE.unpack(record)
+        if version != _VERSION:
+            raise CorruptLog(f"the record {raw!r} of a restore is of version {version}")
+        return Note(restore_id.decode("ascii"), number)
+    except (StructError, UnicodeDecodeError) as error:
+        raise CorruptLog(f"the record {raw!r} of a restore is not readable") from error
+
+
+def encode_note(restore_id: str, number: int) -> bytes:
+    """Encode the record of ``DONE_KEY`` or ``HEAD_KEY``."""
+    return _NOTE.pack(_VERSION, restore_id.encode("ascii"), number)
+
+
+# --- commands ------------------------------------------------------------------------------
+
+
+class RestorePiece(NamedTuple):
+    """Stage one piece of what is to replace everything; see ``restore``.
+
+    Result: True, also when it is there already; False when another restore began meanwhile. The number 0
+    begins one, and with it every other staging ends.
+    """
+
+    restore_id: SessionId
+    number: int
+    """0 for the first; without gaps."""
+    data: bytes
+    """A chunk as ``snapshot.encode_rows`` makes it."""
+
+
+@applies(RestorePiece, 70)
+def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
+    """Keep one piece; see ``RestorePiece``."""
+    restore_id, number, data = command
+    head = read_note(batch.get, HEAD_KEY)
+    if number == 0 and (head is None or head.restore_id != restore_id):
+        _forget(batch, head)
+        head = Note(restore_id, 0)
+    if head is None or head.restore_id != restore_id or number > head.number:
+        return Result(False, index)
+    if number == head.number:
+        batch.overlay[PIECES + _NUMBER.pack(number)] = data
+        batch.overlay[HEAD_KEY] = encode_note(restore_id, number + 1)
+        batch.changes.append(StagingChange(False))
+    return Result(True, index)
+
+
+@since(acls=2, acls_as_of=2, if_no_keys=2)
+class RestoreFinish(NamedTuple):
+    """Switch to the staged state at this entry.
+
+    Result: True, also if this restore was already the last one. False if another restore began meanwhile.
+    None if the staged rows are inconsistent; they are dropped. ``Refused`` if a condition does not hold.
+    Only True changes any data.
+    """
+
+    restore_id: SessionId
+    pieces: int
+    """The number of pieces that must be staged."""
+    acls: Annotated[int, one_of(*AclMode)] = int(AclMode.KEEP)
+    acls_as_of: int = 0
+    """With ``AclMode.ADD``: the ACL index at which the proposer found no ACLs to protect. After a later
+    change the result is ``RULES_CHANGED``, and the pieces stay staged so that the proposer can try again."""
+    if_no_keys: bool = False
+    """If there are keys, drop the pieces; the result is ``TARGET_EXISTS`` with the number of keys."""
+
+
+@applies(RestoreFinish, 71)
+def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
+    """Apply a ``RestoreFinish`` that changes no data. One that ``is_due`` is applied by ``Rebuild``."""
+    head = read_note(batch.get, HEAD_KEY)
+    if head != Note(command.restore_id, command.pieces):
+        done = read_note(batch.get, DONE_KEY)
+        return Result(done is not None and done.restore_id == command.restore_id, index)
+    refused = _failed_condition(batch.get, batch.count, command)
+    if refused is None:
+        raise InvariantBroken(f"entry {index} ends a restore: it cannot be applied like others")
+    if refused.reason != RULES_CHANGED:
+        _forget(batch, head)
+    return Result(refused, index)
+
+
+def is_due(get: Callable[[bytes], bytes | None], keys: int, command: RestoreFinish) -> bool:
+    """Return whether all pieces are staged and all conditions hold, in a store with ``keys`` keys."""
+    is_staged = read_note(get, HEAD_KEY) == Note(command.restore_id, command.pieces)
+    return is_staged and _failed_condition(get, keys, command) is None
+
+
+def _failed_condition(
+    get: Callable[[bytes], bytes | None], keys: int, command: RestoreFinish
+) -> Refused | None:
+    if command.if_no_keys and keys:
+        return Refused(int(RefusalReason.TARGET_EXISTS), keys)
+    if command.acls == AclMode.ADD and (changed := read_acl_index(get)) > command.acls_as_of:
+        return Refused(RULES_CHANGED, changed)
+    return None
+
+
+class RestoreDrop(NamedTuple):
+    """Give a staging up. Result: True, also when there is none."""
+
+    restore_id: SessionId
+
+
+@applies(RestoreDrop, 72)
+def drop(batch: Batch, index: int, command: RestoreDrop) -> Result:
+    """Give a staging up; see ``RestoreDrop``."""
+    head = read_note(batch.get, HEAD_KEY)
+    if head is not None and head.restore_id == command.restore_id:
+        _forget(batch, head)
+    return Result(True, index)
+
+
+def _forget(batch: Batch, head: Note | None) -> None:
+    if head is not None:
+        for number in range(head.number):
+            batch.overlay[PIECES + _NUMBER.pack(number)] = None
+        batch.overlay[HEAD_KEY] = None
+        batch.changes.append(StagingChange(True))
+
+
+# --- the fresh engine ------------------------------------------------------------------------
+
+
+class Unsound(Exception):  # it ends a walk, and never leaves this module
+    """What was staged contradicts itself. Every node finds the same."""
+
+
+class Rebuild:
+    """Fills an empty engine with what was staged, as the state at the entry that ends the restore.
+
+    Most rows can be written before that entry comes (``prepare``), so that little is left to do while
+    everybody waits for it (``finish``). What was prepared, and in which portions, changes no byte of the
+    outcome. For one thread at a time, a worker's.
+
+    The meta record is written in the last batch. The caller flushes the engine before it makes it current,
+    and throws it away after any other outcome.
+    """
+
+    def __init__(self, engine: Engine, since: int) -> None:
+        """Start with nothing prepared.
+
+        Args:
+            engine: It must be empty.
+            since: A data index that is below that of the restore.
+        """
+        check_empty(engine)
+        self.engine = engine
+        self._batches = Batches(engine)
+        self._since = since
+        self._index = 0
+        self._prepared = 0
+        """Number of pieces prepared."""
+        self._unsettled: set[int] = set()
+        """Those of them with rows that were left for the end."""
+        self._last = (0, b"")
+        self._sessions: set[str] = set()
+        self._ended: dict[str, int] = {}
+        """The behavior of each session that is left out because a check would end it immediately."""
+        self._highest: int | None = None
+        """The index in the header; None if the restore has no header."""
+        self._catalog: CatalogMerge | None = None
+        self._critical: set[bytes] = set()
+        self._digest = 0
+        self._keys = 0
+        self._former = Meta()
+
+    def prepare(self, source: EngineSnapshot) -> None:
+        """Write what does not depend on the end, of the pieces that were staged since the last time.
+
+        What is not sound is left for ``finish`` to find.
+
+        Raises:
+            CorruptLog: A piece is not what was staged.
+            DiskFailed: The engine refused.
+        """
+        self._read_header(source)
+        while (data := _piece(source, self._prepared)) is not None:
+            rows = read_chunk(data)[1]
+            last = self._last
+            try:
+                for raw, record in rows:
+                    self._check(raw, record)
+            except (Unsound, InvariantBroken):
+                self._last = last
+                return
+            for raw, record in rows:
+                if _is_settled(raw, record, self._since):
+                    self._put_key(raw, record)
+                else:
+                    self._unsettled.add(self._prepared)
+            self._prepared += 1
+
+    @property
+    def prepared(self) -> int:
+        """The number of pieces that ``prepare`` has processed."""
+        return self._prepared
+
+    def _read_header(self, source: EngineSnapshot) -> None:
+        if self._prepared or (data := _piece(source, 0)) is None:
+            return
+        rows = read_chunk(data)[1]
+        if rows and rows[0][0] == HEADER_KEY:
+            self._highest = _HEADER.decode(*rows[0])[0]
+            self._since = max(self._since, self._highest)
+
+    def finish(self, source: EngineSnapshot, index: int, command: RestoreFinish) -> str:
+        """Write everything else.
+
+        Args:
+            source: The state right before the entry.
+            index: The log index of the entry.
+            command: The entry; it ``is_due``.
+
+        Returns:
+            Empty when it is done; else what is wrong with what was staged, the same on every node.
+
+        Raises:
+            CorruptLog: A piece is not what was staged.
+            InvariantBroken: What was staged is of a newer version: this node must stop (RC-29).
+            DiskFailed: The engine refused.
+        """
+        self._read_header(source)
+        with closing(source.scan(META_KEY, META_KEY + b"\0")) as rows:
+            self._former = decode_meta(next(rows)[1])
+        self._index = max(index + self._former.index_offset, (self._highest or 0) + 1)
+        self._keep(source, KEPT)
+        if self._highest is None:
+            self._keep(source, _KEPT_WITHOUT_HEADER)
+        else:
+            self._catalog = CatalogMerge(source, AclMode(command.acls), self._put)
+            self._catalog.keep()
+        try:
+            for number in range(command.pieces):
+                is_prepared = number < self._prepared
+                if is_prepared and number not in self._unsettled:
+                    continue
+                data = _piece(source, number)
+                if data is None:
+                    raise CorruptLog(f"piece {number} of a restore is missing")
+                for raw, record in read_chunk(data)[1]:
+                    if not is_prepared:
+                        self._check(raw, record)
+                    elif _is_settled(raw, record, self._since):
+                        continue
+                    self._add(raw, record)
+        except Unsound as problem:
+            return str(problem)
+        with closing(
+            source.scan(PIECES + _NUMBER.pack(command.pieces), RESTORE + b"\3")
+        ) as rows_left:
+            if next(rows_left, None) is not None:
+                raise CorruptLog(f"a restore has more pieces than its note says, {command.pieces}")
+        self._end(command.restore_id, index)
+        return ""
+
+    def _keep(self, source: EngineSnapshot, tables: tuple[bytes, ...]) -> None:
+        """Copy whole tables from the state before the restore."""
+        for table in tables:
+            with closing(source.scan(*key_range(table, b""))) as rows:
+                for raw, record in rows:
+                    if table == CHECKS:
+                        check = decode_check(raw, record)
+                        if check.status == CRITICAL:
+                            self._critical.add(fold(check.node, check.check_id))
+                    self._put(raw, record)
+
+    def _check(self, raw: bytes, record: bytes) -> None:
+        """Look at a row by itself, and at its place.
+
+        Raises:
+            Unsound: It does not fit the ones before.
+        """
+        table = raw[:1]
+        if table not in ORDER or (table == RESTORE and raw != HEADER_KEY):
+            raise InvariantBroken(
+                f"a restore holds rows of a table {table!r}, which this version does not know: "
+                f"upgrade this node"
+            )
+        if self._highest is None and table in (RESTORE, *_MERGED):
+            raise Unsound(f"the row {raw[:60]!r} requires a header at the start of the restore")
+        place = (ORDER.index(table), raw)
+        if place <= self._last:
+            raise Unsound(f"the row {raw[:60]!r} is there twice, or not in its place")
+        self._last = place
+        if mark_of(raw, record[MARK_BYTES:]) != record[:MARK_BYTES]:
+            raise Unsound(f"the row {raw[:60]!r} does not match its mark")
+
+    def _add(self, raw: bytes, record: bytes) -> None:
+        """Take a row that was checked.
+
+        Raises:
+            Unsound: It does not fit the ones before.
+        """
+        if _is_settled(raw, record, self._index):
+            self._put_key(raw, record)
+            return
+        table = raw[:1]
+        try:
+            if table == KV:
+                if record := self._key(raw, record):
+                    self._put_key(raw, record)
+            elif table == SESSIONS:
+                if record := self._session(raw, record):
+                    self._put(raw, record)
+            elif table == DELAYS:
+                self._put(raw, self._delay(raw, record))
+            elif table in _MERGED:
+                assert self._catalog is not None, "_check requires a header for these tables"
+                self._catalog.add(raw, record)
+        except CorruptLog as error:
+            raise InvariantBroken(f"a restore holds what cannot be read: {error}") from error
+
+    def _put_key(self, raw: bytes, record: bytes) -> None:
+        self._keys += 1
+        self._put(raw, record)
+
+    def _put(self, raw: bytes, record: bytes) -> None:
+        if raw[:1] in MARKED:
+            self._digest += int.from_bytes(record[:MARK_BYTES], "big")
+        self._batches.put(raw, record)
+
+    def _past(self, index: int) -> int:
+        """An index of another history: of the past, and never 0."""
+        return min(max(index, 1), self._index)
+
+    def _key(self, raw: bytes, record: bytes) -> bytes:
+        """Return the record to store; empty if the key is deleted together with its session."""
+        pair = decode_key(raw, record)
+        if self._catalog is not None and self._ended.get(pair.session) == DELETE:
+            return b""
+        holder = "" if pair.session in self._ended else pair.session
+        session = holder.encode("ascii", "replace")
+        if holder:
+            if pair.session not in self._sessions:
+                raise Unsound(f"the key {pair.key[:60]!r} is held by a session that is not there")
+            self._batches.put(HELD + session + pair.key, b"")
+        modify = self._past(pair.modify_index)
+        create = min(self._past(pair.create_index), modify)
+        ttl = ttl_of(record)
+        if ttl is not None:
+            # As with lock-delays: it has its time in full again, and never expires early.
+            ttl = (self._index, ttl[1])
+            self._batches.put(TTLS + pair.key, KEY_TTL.pack(*ttl))
+        elif (create, modify, holder) == (pair.create_index, pair.modify_index, pair.session):
+            return record
+        return encode_key(
+            raw, pair.value, pair.flags, create, modify, pair.lock_index, session, ttl
+        )
+
+    def _session(self, raw: bytes, record: bytes) -> bytes:
+        session = decode_session(raw, record)
+        if len(session.session_id) != SESSION_ID_CHARACTERS:
+            raise Unsound(f"{session.session_id[:60]!r} is no id of a session")
+        if self._is_ended(session):
+            self._ended[session.session_id] = session.behavior
+            return b""
+        self._sessions.add(session.session_id)
+        for bound in sorted(bound_keys(session)):
+            self._batches.put(bound, b"")
+        modify = self._past(session.modify_index)
+        create = min(self._past(session.create_index), modify)
+        return encode_session(raw, session._replace(create_index=create, modify_index=modify))
+
+    def _is_ended(self, session: Session) -> bool:
+        if self._catalog is not None:
+            return self._catalog.ends(session)
+        return any(fold(session.node, name) in self._critical for name in checks_of(session))
+
+    def _delay(self, raw: bytes, record: bytes) -> bytes:
+        # Nobody knows when it began, so it begins anew: it may be lengthened, never shortened (RC-62).
+        _, delay_ns = decode_delay(raw, record)
+        self._batches.put(order_key(self._index, raw, DELAY_ORDER), b"")
+        return encode_delay(raw, self._index, delay_ns)
+
+    def _end(self, restore_id: str, log_index: int) -> None:
+        """Write the remaining rows and the meta record."""
+        index = self._index
+        if self._catalog is not None:
+            self._catalog.finish(index)
+        self._batches.put(DONE_KEY, encode_note(restore_id, index))
+        self._batches.finish(
+            Meta(
+                applied_index=log_index,
+                kv_index=index,
+                count=self._keys,
+                digest=self._digest & DIGEST_MASK,
+                session_index=index,
+                sessions=len(self._sessions),
+                recording=self._former.recording,
+                history_floor=index,
+                history_base=index,
+                history_limit=self._former.history_limit,
+                index_offset=index - log_index,
+            )
+        )
+
+
+def _piece(source: EngineSnapshot, number: int) -> bytes | None:
+    raw = PIECES + _NUMBER.pack(number)
+    with closing(source.scan(raw, raw + b"\0")) as rows:
+        return next(rows, (raw, None))[1]
+
+
+def _is_settled(raw: bytes, record: bytes, index: int) -> bool:
+    """Whether a row is a key that a restore leaves as it is when it ends at this index, or at a later one."""
+    if raw[:1] != KV or len(record) < KEY_HEAD.size:
+        return False
+    _, version, session_size, create, modify, _, _ = KEY_HEAD.unpack_from(record)
+    return version == KEY_VERSION and not session_size and 1 <= create <= modify <= index

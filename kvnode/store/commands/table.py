@@ -1,0 +1,24 @@
+"""The tables of ``commands``, complete: whoever looks up a command of any kind takes them from here.
+
+Every module that declares commands is named here.
+"""
+
+from __future__ import annotations
+
+from kvnode.store.commands import (
+    acl,
+    catalog,
+    cluster,
+    history,
+    idempotency,
+    kv,
+    kv_extra,
+    restore,
+    sessions,
+    txn_apply,
+)
+from kvnode.store.commands.base import HANDLERS, IDEMPOTENT_KINDS, KINDS, NUMBERS
+
+MODULES = (kv, sessions, txn_apply, catalog, cluster, history, kv_extra, idempotency, restore, acl)
+
+__all__ = ["HANDLERS", "IDEMPOTENT_KINDS", "KINDS", "MODULES", "NUMBERS"]

@@ -1,0 +1,78 @@
+"""Transactions: several operations in one entry, all or nothing (RC-66). ``txn_run`` runs them."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Annotated, Final, NamedTuple
+
+from kvnode.feature_levels import since
+from kvnode.store.encoding.catalog import AnyRecord
+from kvnode.store.encoding.validation import one_of
+
+PAIR_OVERHEAD: Final = 64
+"""Bytes counted per returned pair besides its key and value."""
+HIDDEN_LEVEL: Final = 2
+"""The feature level that ``Txn.hidden`` requires."""
+
+
+class Verb(IntEnum):
+    """What one operation of a transaction does. The numbers are on disk."""
+
+    UNKNOWN = 0
+    """Only for an operation that is evaluated and never proposed: it always fails."""
+    SET = 1
+    CAS = 2
+    LOCK = 3
+    UNLOCK = 4
+    GET = 5
+    GET_OR_EMPTY = 6
+    GET_TREE = 7
+    CHECK_INDEX = 8
+    CHECK_SESSION = 9
+    CHECK_NOT_EXISTS = 10
+    DELETE = 11
+    DELETE_TREE = 12
+    DELETE_CAS = 13
+
+
+ADDING_VERBS: Final = frozenset({Verb.SET, Verb.CAS, Verb.LOCK})
+WRITING_VERBS: Final = frozenset(
+    {*ADDING_VERBS, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_TREE, Verb.DELETE_CAS}
+)
+"""A transaction with none of these is a read."""
+
+
+def _is_one_record(value: object) -> bool:
+    return isinstance(value, AnyRecord) and sum(part is not None for part in value) == 1
+
+
+@since(record=1)
+class TxnOp(NamedTuple):
+    """One operation, on keys or on the registry; what a verb does not use is ignored."""
+
+    verb: Annotated[int, one_of(*(set(Verb) - {Verb.UNKNOWN}))]
+    key: bytes
+    """The key, or the prefix of a tree."""
+    value: bytes = b""
+    flags: int = 0
+    index: int = 0  # type: ignore[assignment]  # a field, not tuple.index
+    session: str = ""
+    record: Annotated[AnyRecord, _is_one_record] | None = None
+    """A node, service or check to set, get or delete; ``key`` is empty then. Its indexes are ignored."""
+
+
+@since(hidden=HIDDEN_LEVEL)
+class Txn(NamedTuple):
+    """Several operations, all or nothing (RC-66). Result: a ``TxnOutcome``."""
+
+    ops: tuple[TxnOp, ...]
+    read_bytes_max: int
+    """Of what its gets may return in all; more fails it. Decided before the log (RC-28)."""
+    as_of: int = 0
+    """As ``KvLock.as_of``."""
+    hidden: tuple[tuple[bytes, bytes], ...] = ()
+    """Key ranges that ``get-tree`` skips because the caller may not read them, sorted and disjoint.
+
+    Each is its first key and the first key after it; an empty end means that the range has no end. Hidden
+    keys must not count toward ``read_bytes_max``, or the failure would reveal that they exist.
+    """

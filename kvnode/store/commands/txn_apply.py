@@ -1,0 +1,259 @@
+"""Runs transactions (RC-66). Deterministic: RC-28.
+
+The operations run in order on a part of the batch, each sees what those before it did, and the part is
+merged only if none failed. All of them run in any case, so that every one that fails is told.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from kvnode.feature_levels import as_written
+from kvnode.scheduling.steps import Steps
+from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands.base import applies
+from kvnode.store.commands.catalog_txn import delete_record, find_by_id, find_record, set_record
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, delete_key, delete_tree
+from kvnode.store.commands.kv_put import put
+from kvnode.store.commands.sessions import KvLock, KvUnlock, lock_key, unlock_key
+from kvnode.store.commands.txn import ADDING_VERBS, PAIR_OVERHEAD, Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Record
+from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
+from kvnode.store.encoding.results import pack
+from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome, TxnRecord
+
+
+@applies(
+    Txn, 10, adds_data=lambda txn: any(op[0] in ADDING_VERBS for op in txn.ops), idempotent=True
+)
+def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
+    """Run a transaction as the entry ``index``."""
+    part = batch.fork()
+    if batch.prepared is not None and all(op.record is None for op in command.ops):
+        part.prepared = partial(batch.prepared, named=[KV + op.key for op in command.ops])
+    outcome = yield from evaluate(part, index, command)
+    if not outcome.errors:
+        batch.merge(part)
+    return Result(outcome, index)
+
+
+def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
+    """Run the operations on ``batch``; whether anything is kept of them is the caller's business."""
+    run = _Run(batch, index, command)
+    for position, op in enumerate(command.ops):
+        if op[0] == Verb.DELETE_TREE:
+            yield from delete_tree(batch, index, KvDeleteTree(op.key))
+            continue
+        step = _STEPS.get(op[0])
+        if op.record is not None:
+            reason = yield from _on_registry(run, op, op.record)
+        elif op[0] == Verb.GET_TREE:
+            reason = yield from _get_tree(run, op)
+        else:
+            reason = _fail(TxnErrorReason.UNKNOWN_VERB) if step is None else step(run, op)
+        if reason is not None:
+            run.errors.append(TxnError(position, *reason))
+        yield
+    if run.errors:
+        return TxnOutcome((), tuple(run.errors))
+    return TxnOutcome(tuple(run.pairs), (), tuple(run.records))
+
+
+_Failure = tuple[int, int | str]
+
+
+def _fail(reason: TxnErrorReason, detail: int | str = 0) -> _Failure:
+    return int(reason), detail
+
+
+class _Run:
+    """One transaction under way."""
+
+    __slots__ = ("_room", "as_of", "batch", "errors", "hidden", "ids", "index", "pairs", "records")
+
+    def __init__(self, batch: Batch, index: int, command: Txn) -> None:
+        self.batch = batch
+        self.index = index
+        self.as_of = command.as_of
+        self.hidden = command.hidden
+        self.pairs: list[KVPair] = []
+        self.records: list[TxnRecord] = []
+        self.errors: list[TxnError] = []
+        self.ids: dict[bytes, bytes] = {}
+        """See ``find_by_id``."""
+        self._room = command.read_bytes_max
+
+    def written(self, key: bytes) -> None:
+        """Return what a key has become, without its value."""
+        raw = KV + key
+        record = self.batch.get(raw)
+        assert record is not None, "it was just written, or read"
+        self.pairs.append(decode_key(raw, record, with_value=False))
+
+    def read(self, pair: KVPair) -> _Failure | None:
+        """Return a pair with its value, if there is still room."""
+        self._room -= len(pair.key) + len(pair.value) + PAIR_OVERHEAD
+        if self._room < 0:
+            return _fail(TxnErrorReason.TOO_LARGE)
+        self.pairs.append(pair)
+        return None
+
+    def found(self, record: Record) -> _Failure | None:
+        """Return a node, service or check, if there is still room."""
+        self._room -= len(pack(as_written(record))) + PAIR_OVERHEAD
+        if self._room < 0:
+            return _fail(TxnErrorReason.TOO_LARGE)
+        self.records.append(TxnRecord(len(self.pairs), AnyRecord.of(record)))
+        return None
+
+
+def _on_registry(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failure | None]:
+    """Set, get or delete a node, service or check."""
+    batch, verb = run.batch, op.verb
+    if verb != Verb.GET:
+        run.ids.clear()
+    known: Record | None
+    if verb == Verb.GET and wanted.node is not None and wanted.node.node_id:
+        known = yield from find_by_id(batch, wanted.node.node_id, run.ids)
+    else:
+        known = find_record(Registry(batch), wanted)
+    is_stale = (known.modify_index if known is not None else 0) != op.index
+    match verb:
+        case Verb.GET:
+            return _fail(TxnErrorReason.NO_KEY) if known is None else run.found(known)
+        case Verb.SET | Verb.CAS:
+            if verb == Verb.CAS and is_stale:
+                return _fail(TxnErrorReason.STALE_SET)
+            if refusal := (yield from set_record(batch, run.index, wanted)):
+                return _fail(TxnErrorReason.REGISTRY, refusal)
+            known = find_record(Registry(batch), wanted)
+            assert known is not None, "it was just written"
+            return run.found(known)
+        case Verb.DELETE | Verb.DELETE_CAS:
+            if verb == Verb.DELETE_CAS and (known is None or is_stale):
+                return _fail(TxnErrorReason.STALE_DELETE)
+            yield from delete_record(batch, run.index, wanted)
+            return None
+        case _:
+            return _fail(TxnErrorReason.UNKNOWN_VERB)
+
+
+def _set(run: _Run, op: TxnOp) -> _Failure | None:
+    verb, key, value, flags, known, _, _ = op
+    cas = known if verb == Verb.CAS else None
+    if not put(run.batch, run.index, (key, value, flags, cas)).value:
+        return _fail(TxnErrorReason.STALE_SET)
+    run.written(key)
+    return None
+
+
+def _lock(run: _Run, op: TxnOp) -> _Failure | None:
+    batch = run.batch
+    if not op.session:
+        return _fail(TxnErrorReason.MISSING_SESSION)
+    command = KvLock(op.key, op.value, op.session, op.flags, run.as_of)
+    done = lock_key(batch, run.index, command).value
+    if done is None:
+        return _fail(TxnErrorReason.INVALID_SESSION)
+    if done:
+        run.written(op.key)
+        return None
+    pair = run.batch.pair(op.key)[1]
+    held = pair is not None and pair.session
+    return _fail(TxnErrorReason.LOCK_HELD if held else TxnErrorReason.LOCK_DELAY)
+
+
+def _unlock(run: _Run, op: TxnOp) -> _Failure | None:
+    if not op.session:
+        return _fail(TxnErrorReason.MISSING_SESSION)
+    command = KvUnlock(op.key, op.value, op.session, op.flags)
+    if not unlock_key(run.batch, run.index, command).value:
+        return _fail(TxnErrorReason.LOCK_NOT_HELD)
+    run.written(op.key)
+    return None
+
+
+def _get(run: _Run, op: TxnOp) -> _Failure | None:
+    pair = run.batch.pair(op.key)[1]
+    return _fail(TxnErrorReason.NO_KEY) if pair is None else run.read(pair)
+
+
+def _get_or_empty(run: _Run, op: TxnOp) -> _Failure | None:
+    return run.read(run.batch.pair(op.key)[1] or KVPair(op.key, b"", 0, 0, 0, 0, ""))
+
+
+def _get_tree(run: _Run, op: TxnOp) -> Steps[_Failure | None]:
+    found = []
+    for start, stop in _visible_ranges(op.key, run.hidden):
+        with closing(run.batch.scan(start, stop)) as rows:
+            for raw, record in rows:
+                found.append(pair := decode_key(raw, record))
+                failure = run.read(pair)
+                if failure is not None:
+                    return failure
+                yield
+        yield
+    # What the batch itself wrote comes first in a scan.
+    run.pairs[len(run.pairs) - len(found) :] = sorted(found)
+    return None
+
+
+def _visible_ranges(
+    prefix: bytes, hidden: tuple[tuple[bytes, bytes], ...]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the ranges of raw keys under a prefix that lie outside ``Txn.hidden``."""
+    start, stop = key_range(KV, prefix)
+    for at in range(max(0, bisect_right(hidden, (prefix, b"")) - 1), len(hidden)):
+        first, end = hidden[at]
+        if KV + first >= stop:
+            break
+        if start < KV + first:
+            yield start, KV + first
+        if not end:
+            return
+        start = max(start, KV + end)
+    if start < stop:
+        yield start, stop
+
+
+def _check(run: _Run, op: TxnOp) -> _Failure | None:
+    pair = run.batch.pair(op.key)[1]
+    if pair is None:
+        return _fail(TxnErrorReason.NO_KEY)
+    if op.verb == Verb.CHECK_INDEX and pair.modify_index != op.index:
+        return _fail(TxnErrorReason.OTHER_INDEX, pair.modify_index)
+    if op.verb == Verb.CHECK_SESSION and pair.session != op.session:
+        return _fail(TxnErrorReason.OTHER_SESSION, pair.session)
+    run.written(op.key)
+    return None
+
+
+def _check_not_exists(run: _Run, op: TxnOp) -> _Failure | None:
+    return None if run.batch.pair(op.key)[1] is None else _fail(TxnErrorReason.KEY_EXISTS)
+
+
+def _delete(run: _Run, op: TxnOp) -> _Failure | None:
+    cas = op.index if op.verb == Verb.DELETE_CAS else None
+    if not delete_key(run.batch, run.index, KvDelete(op.key, cas)).value:
+        return _fail(TxnErrorReason.STALE_DELETE)
+    return None
+
+
+_STEPS: Final[dict[int, Callable[[_Run, TxnOp], _Failure | None]]] = {
+    Verb.SET: _set,
+    Verb.CAS: _set,
+    Verb.LOCK: _lock,
+    Verb.UNLOCK: _unlock,
+    Verb.GET: _get,
+    Verb.GET_OR_EMPTY: _get_or_empty,
+    Verb.CHECK_INDEX: _check,
+    Verb.CHECK_SESSION: _check,
+    Verb.CHECK_NOT_EXISTS: _check_not_exists,
+    Verb.DELETE: _delete,
+    Verb.DELETE_CAS: _delete,
+}

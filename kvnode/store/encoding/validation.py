@@ -1,0 +1,162 @@
+"""What the fields of commands may hold: the types and ranges that every node can store and send.
+
+A field says it by its type alone. ``int`` is a whole number from 0 to 2^64-1, ``str`` is text that UTF-8 can
+write; what is narrower, or may be negative, is ``Annotated`` with a function that tells. From this follows
+how a value is checked (``checker``) and how it is built from what the log holds (``constructor``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from itertools import starmap
+from operator import call
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, TypeGuard, Union, get_args, get_origin, get_type_hints
+
+from kvnode.store.encoding.records import SESSION_ID_CHARACTERS
+
+UINT64_MAX: Final = (1 << 64) - 1
+INT64_MAX: Final = (1 << 63) - 1
+INT64_MIN: Final = -(1 << 63)
+
+Checker = Callable[[Any], bool]
+
+
+def between(lowest: int, highest: int) -> Checker:
+    """Return what tells whether a value is a whole number in this range."""
+    return lambda value: type(value) is int and lowest <= value <= highest
+
+
+def one_of(*numbers: int) -> Checker:
+    """Return what tells whether a value is one of these numbers, which may have names."""
+    kinds = {int, *map(type, numbers)}
+    return lambda value: type(value) in kinds and value in numbers
+
+
+def bytes_between(lowest: int, highest: int) -> Checker:
+    """Return what tells whether a value is bytes, and so many."""
+    return lambda value: type(value) is bytes and lowest <= len(value) <= highest
+
+
+def is_text(value: object) -> TypeGuard[str]:
+    """Whether it is text that can be written as UTF-8."""
+    if type(value) is not str:
+        return False
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
+
+
+def is_ascii(value: object) -> bool:
+    """Whether it is text of ASCII characters alone."""
+    return type(value) is str and value.isascii()
+
+
+def is_name(value: object) -> bool:
+    """Whether it is text without NUL: it can stand in a raw key of the registry."""
+    return is_text(value) and "\0" not in value
+
+
+def is_full_name(value: object) -> bool:
+    """Whether it is a name that is not empty."""
+    return bool(value) and is_name(value)
+
+
+def is_session_id(value: object) -> bool:
+    """Whether it could be the id of a session: 36 ASCII characters."""
+    return type(value) is str and len(value) == SESSION_ID_CHARACTERS and value.isascii()
+
+
+def at_most(count: int) -> Checker:
+    """Return what tells whether a tuple has no more members than this."""
+    return lambda values: len(values) <= count
+
+
+Int63 = Annotated[int, between(0, INT64_MAX)]
+Signed = Annotated[int, between(-INT64_MAX, INT64_MAX)]
+Name = Annotated[str, is_name]
+FullName = Annotated[str, is_full_name]
+SessionId = Annotated[str, is_session_id]
+
+_PLAIN: Final[dict[Any, Checker]] = {
+    bytes: lambda value: type(value) is bytes,
+    bool: lambda value: type(value) is bool,
+    int: between(0, UINT64_MAX),
+    str: is_text,
+    tuple[Any, ...]: lambda value: isinstance(value, tuple),  # of any kind, as a command
+}
+
+
+@cache
+def checker(hint: Any) -> Checker:
+    """Return what tells whether a value is one that a field of this type may hold."""
+    if hint in _PLAIN:
+        return _PLAIN[hint]
+    origin, inside = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        kind, narrower = inside
+        if kind in _PLAIN:
+            return narrower  # type: ignore[no-any-return]
+        whole = checker(kind)
+        return lambda value: whole(value) and narrower(value)
+    if origin in (Union, UnionType):
+        one = checker(_unless_none(inside))
+        return lambda value: value is None or one(value)
+    if origin is tuple and inside[-1] is Ellipsis:
+        each = checker(inside[0])
+        return lambda value: type(value) is tuple and all(map(each, value))
+    kind, hints = (tuple, inside) if origin is tuple else (hint, _fields(hint))
+    fields = tuple(map(checker, hints))
+
+    count = len(fields)
+
+    def check(value: Any) -> bool:
+        return type(value) is kind and len(value) == count and all(map(call, fields, value))
+
+    return check
+
+
+@cache
+def constructor(hint: Any) -> Callable[..., Any]:
+    """Return what builds a named tuple from the fields that the log holds; new ones may be missing.
+
+    The class itself, unless there are named tuples inside, which the log holds as plain ones.
+    """
+    inner = {at: build for at, kind in enumerate(_fields(hint)) if (build := _builder(kind))}
+    if not inner:
+        return hint  # type: ignore[no-any-return]
+
+    def construct(*values: Any) -> Any:
+        built = [inner[at](value) if at in inner else value for at, value in enumerate(values)]
+        return hint(*built)
+
+    return construct
+
+
+def _builder(hint: Any) -> Callable[[Any], Any] | None:
+    """Return what makes a field's value of what the log holds; None: it is that already."""
+    origin, inside = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        return _builder(inside[0])
+    if origin in (Union, UnionType):
+        one = _builder(_unless_none(inside))
+        return one and (lambda value: None if value is None else one(value))
+    if origin is tuple and hasattr(inside[0], "_fields"):
+        each = constructor(inside[0])
+        return lambda values: tuple(starmap(each, values))
+    if not hasattr(hint, "_fields"):
+        return None
+    construct = constructor(hint)
+    return lambda values: construct(*values)
+
+
+def _fields(kind: Any) -> tuple[Any, ...]:
+    return tuple(get_type_hints(kind, include_extras=True).values())
+
+
+def _unless_none(hints: tuple[Any, ...]) -> Any:
+    (kind,) = (hint for hint in hints if hint is not NoneType)
+    return kind

@@ -1,0 +1,1 @@
+"""Decodes text files and settings as users save and type them."""
