@@ -79,8 +79,8 @@ test: install-dev system-packages tools ## everything: checks, then all tests wi
 
 LOWEST := .cache/venv-lowest
 # Together they use every dependency.
-USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/test_tls_command.py client/test_client.py bench/test_load.py \
-	discovery acl/test_login.py http/test_https.py http/test_filters.py formats cli/test_render_command.py transport/test_metrics.py transport/test_uvloop.py test_logs.py)
+USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py bench/test_load.py \
+	discovery acl/test_login.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py test_logs.py)
 .PHONY: lowest test-lowest
 lowest: # installing takes one core, as lint does: `make test` runs them side by side
 	@$(PYTHON) scripts/install.py --lowest $(LOWEST) test
@@ -101,7 +101,7 @@ soak: install-dev ## fresh seeds of the simulator on all cores for SOAK_MINUTES=
 .PHONY: test-kubernetes
 test-kubernetes: install-dev system-packages tools ## the chart on a real Kubernetes 1.20, built once from the distribution's source (root)
 	@sh scripts/build_kubernetes.sh
-	KVNODE_TEST_KUBERNETES=1 $(BIN)/pytest -v -m "" tests/k8s/test_real_cluster.py $(PYTEST_ARGS)
+	KVNODE_TEST_KUBERNETES=1 $(BIN)/pytest -v -m "" tests/deployment/test_real_cluster.py $(PYTEST_ARGS)
 
 bench: compiled system-packages ## the benchmarks, of kvnode as it is released: compiled
 	PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python benchmarks/run.py $(BENCH_ARGS)

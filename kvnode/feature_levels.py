@@ -16,7 +16,7 @@ To add something new:
    of its module. A method is asked only of peers whose ``Hello.level`` has it; rows follow from commands, but
    ``RestorePiece`` brings some ready-made: what is new in them waits in ``kvnode.backup.archive.load``.
 4. An entry that is to *do* something else than before: let its handler ask ``control.read_level(batch.get)``.
-5. Run ``pytest tests/levels``: it prints the lines that ``tests/levels/formats.txt`` lacks.
+5. Run ``pytest tests/wire_formats``: it prints the lines that ``tests/wire_formats/formats.txt`` lacks.
 
 Nothing else is needed: a request that comes too early is refused on every node, with the names of the members
 that are too old (``LevelTooLow``).

@@ -3,7 +3,7 @@
 # kubelet and proxy, built from the distribution's own source package (Debian 12 has 1.20.2 whole; later
 # releases have only kubectl). Needs root (for the compiler and containerd), 2 GB of disk and some five
 # minutes of two cores, once: the programs stay in ${XDG_CACHE_HOME:-~/.cache}/kvnode/kubernetes. Used by
-# tests/k8s/one_node.py.
+# tests/deployment/one_node.py.
 set -eu
 
 target=${XDG_CACHE_HOME:-$HOME/.cache}/kvnode/kubernetes

@@ -5,7 +5,7 @@ set -u
 bin=.venv/bin
 log=.cache/simulation.log
 
-# All of them are in one folder (tests/test_tidy.py): reading the others takes each worker many seconds.
+# All of them are in one folder (tests/test_conventions.py): reading the others takes each worker many seconds.
 nice -n 19 "$bin/pytest" -q -n auto --dist worksteal -m simulation -o testpaths=tests/simulation \
     --durations 20 "$@" >"$log" 2>&1 &
 simulation=$!

@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[1]
 def source_base() -> int:
     """Where the seeds of this very source begin: a number of nine digits."""
     sha = hashlib.sha256()
-    for folder in ("kvnode", "tests/simulation", "tests/history"):
+    for folder in ("kvnode", "tests/simulation", "tests/linearizability"):
         for path in sorted((ROOT / folder).rglob("*.py")):
             sha.update(path.relative_to(ROOT).as_posix().encode() + b"\0")
             sha.update(path.read_bytes() + b"\0")

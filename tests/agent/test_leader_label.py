@@ -14,7 +14,7 @@ from kvnode.agent.background import background
 from kvnode.agent.leader_label import LABEL, LeaderLabel
 from kvnode.config import Config
 from kvnode.kubernetes import ApiServer
-from tests.k8s import api_server
+from tests.deployment import api_server
 
 pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 

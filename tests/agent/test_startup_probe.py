@@ -15,7 +15,7 @@ from kvnode.agent import startup_probe
 from kvnode.agent.startup_probe import StartupProbeServer
 from tests.chaos.machines import lacks_strace, tool
 from tests.chaos.processes import Node
-from tests.k8s.api_server import certificates
+from tests.deployment.api_server import certificates
 from tests.ports import free_ports
 
 

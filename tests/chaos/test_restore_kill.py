@@ -13,7 +13,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.archive.archives import ID, archive, key, state, take_apart
+from tests.backup.archive.archives import ID, archive, key, state, take_apart
 from tests.chaos.processes import Cluster, Node, cluster
 from tests.chaos.verdict import digests_equal
 

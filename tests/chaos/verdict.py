@@ -10,8 +10,8 @@ from typing import Any
 
 from tests.chaos.processes import Cluster, Node
 from tests.chaos.workload import Listing, Workload, shared_keys, written
-from tests.history.linearizability import Verdict, check
-from tests.history.operations import Operation
+from tests.linearizability.linearizability import Verdict, check
+from tests.linearizability.operations import Operation
 
 CLOSING_TIMEOUT_S = 90.0
 LATECOMERS_S = 25.0

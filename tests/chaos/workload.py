@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 
 from tests.chaos.plain_http import Answer, Connection, NeverSent, NoAnswer
 from tests.chaos.processes import Cluster, Node
-from tests.history.operations import Operation, Pending, Recorder
+from tests.linearizability.operations import Operation, Pending, Recorder
 
 SHARED_KEYS = 8
 EPOCH_S = 12.0

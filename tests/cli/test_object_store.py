@@ -20,7 +20,7 @@ from kvnode.cli.app import app
 from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.cli.s3_proxy import S3Proxy
-from tests.k8s.charts import ROOT
+from tests.deployment.charts import ROOT
 
 pytest.importorskip("obstore")
 RCLONE = shutil.which("rclone", path=str(Path(sys.executable).parent))

@@ -17,8 +17,8 @@ import pytest
 
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.chaos import processes
-from tests.clients.programs import find_consul
 from tests.conformance.wire import Kv, Sessions, Wire
+from tests.consul_clients.programs import find_consul
 from tests.http.fake_replica import FakeReplica
 from tests.ports import free_ports
 

@@ -19,7 +19,7 @@ from dnslib import QTYPE, RR, DNSHeader, DNSQuestion, DNSRecord, EDNSOption
 
 from kvnode.config import load
 from kvnode.dns import DnsServer, DnsSettings
-from tests.conformance.test_registry_against_consul import synchronised
+from tests.conformance.test_catalog_against_consul import synchronised
 from tests.conformance.wire import Wire
 from tests.fuzz.machinery import fresh_seed
 from tests.http.fake_replica import FakeReplica

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.conformance.test_registry_against_consul import synchronised
+from tests.conformance.test_catalog_against_consul import synchronised
 from tests.conformance.wire import Answer, Wire
 from tests.fuzz.machinery import fresh_seed
 

@@ -16,8 +16,8 @@ import pytest
 from kvnode.feature_levels import LEVEL
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.clients.programs import find_consul
 from tests.conformance.wire import Wire
+from tests.consul_clients.programs import find_consul
 
 pytestmark = pytest.mark.chaos
 

@@ -29,7 +29,7 @@ from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.store import Store
 from tests.dns_server import DnsServer as OtherServer
 from tests.http.fake_replica import FakeReplica
-from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure
+from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
 from tests.store import memory
 
 

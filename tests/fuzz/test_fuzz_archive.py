@@ -20,7 +20,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.store import Store
-from tests.archive.archives import CONSUL, SESSION, archive, key, meta, state, sums, tar
+from tests.backup.archive.archives import CONSUL, SESSION, archive, key, meta, state, sums, tar
 from tests.fuzz.machinery import CASES, QUICK_CASES, fuzz, mutate, seeds
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine

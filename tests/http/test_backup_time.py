@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, LevelTooLow
 from kvnode.store.commands.cluster import RecordBackup, read_backup_time
-from tests.archive.archives import archive
+from tests.backup.archive.archives import archive
 from tests.http.conftest import Node
 
 METRIC = "kvnode_backup_last_success_timestamp_seconds"

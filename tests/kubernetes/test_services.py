@@ -15,9 +15,9 @@ from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.commands.catalog import Register
 from tests.chaos.processes import Node, running
+from tests.deployment.api_server import ApiServer
 from tests.http.fake_replica import FakeReplica
-from tests.http.test_turn_work import ROWS, ROWS_MAX, Counted, measure
-from tests.k8s.api_server import ApiServer
+from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
 from tests.ports import free_ports
 from tests.store import memory
 

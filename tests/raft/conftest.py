@@ -9,5 +9,5 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite-scripts",
         action="store_true",
-        help="write what really happened into tests/scripts/raft/*.txt",
+        help="write what really happened into tests/raft/scripts/*.txt",
     )

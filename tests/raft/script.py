@@ -1,4 +1,4 @@
-"""The language of the golden stories in ``tests/scripts/raft``.
+"""The language of the golden stories in ``tests/raft/scripts``.
 
 A story is a text file of blocks: commands, a line ``----``, and everything that happened, until an
 empty line. Comments (``#``) stand above a block's commands.

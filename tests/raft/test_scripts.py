@@ -1,4 +1,4 @@
-"""Every story in ``tests/scripts/raft`` happens exactly as it is told.
+"""Every story in ``tests/raft/scripts`` happens exactly as it is told.
 
 ``pytest tests/raft/test_scripts.py --rewrite-scripts`` tells them anew; commit a changed story only
 when you can explain each changed line.
@@ -12,7 +12,7 @@ import pytest
 
 from tests.raft.script import rewrite
 
-STORIES = sorted((Path(__file__).parent.parent / "scripts" / "raft").glob("*.txt"))
+STORIES = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)

@@ -3,18 +3,18 @@
 The deep tests of each law stand beside the code, as listed; a test below makes sure that they exist.
 
 - a crash between a snapshot's rename and the cut of the log leaves a gap (PySyncObj)
-    tests/replica/test_recovery.py::test_the_machine_may_stop_at_any_step
-    tests/replica/test_recovery.py::test_the_machine_may_stop_again_at_any_step_of_the_start
-    tests/replica/test_recovery.py::test_the_process_may_die_between_any_two_completions
-    tests/storage/test_compaction_crashes.py::test_a_power_cut_at_any_step_leaves_a_log_and_a_store_that_meet
+    tests/replica/state/test_recovery.py::test_the_machine_may_stop_at_any_step
+    tests/replica/state/test_recovery.py::test_the_machine_may_stop_again_at_any_step_of_the_start
+    tests/replica/state/test_recovery.py::test_the_process_may_die_between_any_two_completions
+    tests/corruption/test_compaction_crashes.py::test_a_power_cut_at_any_step_leaves_a_log_and_a_store_that_meet
     tests/disk/test_journal_crashes.py::test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found
 - after a full restart nothing is committed any more (raftos)
     tests/chaos/test_kill.py::test_acknowledged_writes_survive_sigkill_of_all_nodes
     tests/raft/test_paper.py::test_5_3_a_commit_covers_all_preceding_entries_of_earlier_leaders
 - a duplicate, late or empty AppendEntries cuts off good entries (raftos)
-    tests/raft/test_raft_log_memory.py::test_only_a_real_conflict_cuts
+    tests/raft/test_log.py::test_only_a_real_conflict_cuts
     tests/raft/test_paper.py::test_5_5_requests_are_idempotent
-    tests/scripts/raft/append_never_truncates.txt
+    tests/raft/scripts/append_never_truncates.txt
 - two votes in one term, around a restart (raftos)
     tests/raft/test_paper.py::test_3_8_a_vote_survives_a_restart
     tests/raft/test_election.py::test_one_vote_per_term_and_the_same_again
@@ -22,21 +22,21 @@ The deep tests of each law stand beside the code, as listed; a test below makes 
     tests/replica/test_replica.py::test_a_vote_leaves_after_it_is_on_disk
 - an old leader with a longer log breaks the new one, or stays apart (raftos)
     tests/raft/test_paper.py::test_5_3_figure_7_each_follower_is_brought_into_line
-    tests/scripts/raft/leader_rolled_back.txt
+    tests/raft/scripts/leader_rolled_back.txt
 - a write's future is resolved by another entry of its index, or never (raftos, PySyncObj)
-    tests/replica/test_pending.py::test_a_write_whose_index_a_later_write_takes_is_answered
-    tests/replica/test_pending.py::test_a_write_whose_place_was_committed_to_another_entry_certainly_failed
-    tests/replica/test_pending.py::test_the_end_answers_everything_wherever_it_is
+    tests/replica/requests/test_pending.py::test_a_write_whose_index_a_later_write_takes_is_answered
+    tests/replica/requests/test_pending.py::test_a_write_whose_place_was_committed_to_another_entry_certainly_failed
+    tests/replica/requests/test_pending.py::test_the_end_answers_everything_wherever_it_is
 - half of an even number counts as a majority (raftos)
     tests/raft/test_quorum.py::test_a_majority_is_more_than_half
     tests/raft/test_quorum.py::test_commit_table
 - a value too large for the wire hangs every later write (raftos)
     tests/conformance/test_bad_input.py::test_a_600_kib_value_is_413_on_both_routes
-    tests/replica/test_forwarding.py::test_one_write_that_cannot_be_taken_is_refused_alone_and_certainly
+    tests/replica/requests/test_forwarding.py::test_one_write_that_cannot_be_taken_is_refused_alone_and_certainly
 - a leader that is cut off goes on answering reads (PySyncObj)
     tests/raft/test_read_index.py::test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it
     tests/raft/test_paper.py::test_6_2_a_leader_without_a_quorum_steps_down
-    tests/scripts/raft/read_old_leader.txt
+    tests/raft/scripts/read_old_leader.txt
 - whoever comes back with a higher term deposes a good leader (raftos, PySyncObj)
     tests/raft/test_paper.py::test_9_6_pre_vote_a_partitioned_server_does_not_depose_the_leader
     tests/chaos/test_identity.py::test_an_old_volume_of_a_removed_member_comes_back_as_a_new_incarnation

@@ -28,7 +28,7 @@ from kvnode.store.commands.restore import Rebuild, RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import KvLock
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.store import Store
-from tests.history.operations import Recorder
+from tests.linearizability.operations import Recorder
 from tests.simulation.checkers import Invariants, Violation
 from tests.simulation.clock import NodeClock, World
 from tests.simulation.node import SimNode

@@ -67,7 +67,7 @@ from kvnode.store.encoding.records import (
     ttl_of,
 )
 from kvnode.store.store import Store, read_meta
-from tests.store.registry_checks import RegistryAudit
+from tests.store.catalog_checks import RegistryAudit
 
 _REGISTRY = frozenset({NODES, SERVICES, CHECKS, INDEXES, BY_NAME, BY_SERVICE, BOUND})
 

@@ -15,10 +15,10 @@ from kvnode.store.encoding.records import META_KEY, Meta, encode_meta
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.store.checks import check
-from tests.store.everything import entries
 from tests.store.memory import MemoryEngine
+from tests.store.random_entries import entries
 from tests.store.restores import acl_row, apply, catalog_row, key_row, pieces, session_row
-from tests.store.test_prepared import preparable
+from tests.store.test_precompute import preparable
 
 HIGH = 10**9
 MEMBER = Register(

@@ -19,8 +19,8 @@ from kvnode.store.engine import Engine
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.checks import check
-from tests.store.everything import entries
 from tests.store.memory import MemoryEngine
+from tests.store.random_entries import entries
 
 Entries = list[tuple[int, Command | None]]
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.k8s.charts import CHART, CRDS, HELMS, HERE, Object, parsed, run, the, voters
-from tests.k8s.test_chart import agent_config
+from tests.deployment.charts import CHART, CRDS, HELMS, HERE, Object, parsed, run, the, voters
+from tests.deployment.test_chart import agent_config
 from tests.upgrades import released
 
 QUICK = {"default", "extras", "ipv6"}

@@ -16,7 +16,7 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import MEMBER_CHECK, PASSING, Check, Node, Service
 from kvnode.store.store import Store
-from tests.archive.archives import ID
+from tests.backup.archive.archives import ID
 from tests.store.memory import MemoryEngine
 from tests.store.restores import apply
 from tests.upgrades.released import ambient, tree, versions

@@ -21,7 +21,7 @@ from kvnode.store.commands.kv_extra import KvAdd, KvCopy
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Node, Service
-from tests.store.everything import entries
+from tests.store.random_entries import entries
 from tests.upgrades import released
 
 pytestmark = pytest.mark.slow
@@ -36,7 +36,7 @@ Log = list[tuple[int, "Command | None"]]
 
 
 def drawn(seed: int) -> Log:
-    """Random entries, with some of the kinds that ``tests/store/everything.py`` leaves out.
+    """Random entries, with some of the kinds that ``tests/store/random_entries.py`` leaves out.
 
     That one draws only what the first release knows; what is new since needs a higher feature level.
     """

@@ -11,8 +11,8 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.history.linearizability import Verdict, check
-from tests.history.operations import Kind, Pending
+from tests.linearizability.linearizability import Verdict, check
+from tests.linearizability.operations import Kind, Pending
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
 from tests.simulation.node import SimNode, is_retryable

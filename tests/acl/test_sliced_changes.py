@@ -1,0 +1,174 @@
+"""Changes of the rules that have much to read, and let others run meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+import uuid
+from functools import partial
+from typing import Any
+
+import pytest
+
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.filtered_store import SeenStore
+from kvnode.acl.lookup import find_all, rules_of
+from kvnode.acl.models import (
+    SECRET,
+    AuthMethod,
+    BindingRule,
+    Grants,
+    Token,
+    hashed,
+    put,
+    token_rows,
+)
+from kvnode.config.hcl import parse_hcl
+from kvnode.errors import PermissionDenied
+from kvnode.http.operations import Request
+from kvnode.http.routes import acl_crud, acl_requests
+from kvnode.net.api_error import Refusal
+from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_rows
+from tests.acl.conftest import Ruled
+from tests.http.fake_replica import FakeReplica
+from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
+from tests.store import memory
+
+
+def write(replica: FakeReplica, *puts: AclPut) -> None:
+    replica.store.apply_batch([(replica.next_index, AclWrite(1 << 40, puts))])
+    replica.next_index += 1
+
+
+def log_in(replica: FakeReplica, method: str, accessor: str) -> None:
+    write(replica, *token_rows(Token(accessor, hashed(accessor), auth_method=method)))
+
+
+def fill(replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:
+    """Make the methods ``gone`` and ``kept``, with a rule and many tokens each."""
+    for method in ("gone", "kept"):
+        write(
+            replica, put(AuthMethod(method, "jwt")), put(BindingRule(method, method, "node", "n"))
+        )
+        for number in range(ROWS):
+            log_in(replica, method, f"{method}-{number}")
+    monkeypatch.setattr(acl_crud, "_ROWS_A_TURN", 50)
+    counted = Counted()
+    counted.watch(memory.MemoryEngine, monkeypatch)
+    return counted
+
+
+def assert_one_is_left(replica: FakeReplica) -> None:
+    engine = replica.store.engine
+    assert [token.auth_method for token in find_all(engine, Token)] == ["kept"] * ROWS
+    assert len(list(read_acl_rows(engine, SECRET))) == ROWS
+    assert [rule.method for rule in find_all(engine, BindingRule)] == ["kept"]
+    assert [method.row_id for method in find_all(engine, AuthMethod)] == ["kept"]
+
+
+async def delete(replica: Any, seen: Any = None) -> None:
+    request = Request("DELETE", b"", b"", {}, b"", store=seen or (lambda: replica.store))
+    plan = partial(acl_crud.without_method, "gone")
+    assert (await acl_crud.AclRows(replica).change_in_turns(request, plan)).status == 200
+
+
+async def test_the_tokens_of_a_method_are_found_in_turns_and_go_in_one_entry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica = FakeReplica()
+    counted = fill(replica, monkeypatch)
+    await measure(counted, partial(delete, replica))
+    assert counted.most <= ROWS_MAX < counted.all
+    assert len(replica.commands) == 1
+    assert_one_is_left(replica)
+
+
+async def test_so_it_is_for_a_client(ruled: Ruled, monkeypatch: pytest.MonkeyPatch) -> None:
+    counted = fill(ruled.node.replica, monkeypatch)
+    answer = await measure(counted, partial(ruled.ask, "DELETE", "/v1/acl/auth-method/gone"))
+    assert (answer.status, answer.json) == (200, True)
+    assert counted.most <= ROWS_MAX < counted.all
+    assert_one_is_left(ruled.node.replica)
+
+
+async def test_logins_that_come_between_neither_stay_nor_prevent_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica = FakeReplica()
+    fill(replica, monkeypatch)
+    deleting = asyncio.ensure_future(delete(replica))
+    for turn in range(1000):
+        if not replica.commands:
+            log_in(replica, "gone", f"early-{turn}")  # before those that were looked at
+        await asyncio.sleep(0)
+    assert deleting.done()
+    await deleting
+    assert_one_is_left(replica)
+
+
+async def test_whoever_loses_the_right_meanwhile_changes_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica = FakeReplica()
+    counted = fill(replica, monkeypatch)
+    seen = [replica.store]
+    deleting = asyncio.ensure_future(delete(replica, lambda: seen[-1]))
+    while not counted.now:  # noqa: ASYNC110  # until it has begun
+        await asyncio.sleep(0)
+    seen.append(SeenStore(replica.store, Authorizer((), default_allow=False), "nobody"))
+    write(replica)
+    with pytest.raises(PermissionDenied):
+        await deleting
+    assert not replica.commands
+
+
+def note_readers(monkeypatch: pytest.MonkeyPatch) -> list[threading.Thread]:
+    """Return a list that gets the thread of each reading of rules."""
+    readers = []
+
+    def noting(text: str, hook: Any) -> Any:
+        readers.append(threading.current_thread())
+        return parse_hcl(text, hook)
+
+    monkeypatch.setattr("kvnode.acl.rules.parse_hcl", noting)
+    return readers
+
+
+def long_rules(last: str) -> str:
+    """Return rules that were never read, with the level ``last`` at their end."""
+    name, levels = uuid.uuid4(), [*["read"] * 999, last]
+    return "".join([f'key "{name}/{at}" {{ policy = "{one}" }}\n' for at, one in enumerate(levels)])
+
+
+@pytest.mark.parametrize("last", ["read", "misspelt"])
+async def test_rules_that_are_written_are_read_once_and_not_by_the_loop(
+    monkeypatch: pytest.MonkeyPatch, last: str
+) -> None:
+    replica: Any = FakeReplica()
+    readers = note_readers(monkeypatch)
+    body = json.dumps({"Name": "p", "Rules": long_rules(last)}).encode()
+    members = acl_requests.read_members(body, "Policy")
+    writing = acl_crud.AclRows(replica).change_after(
+        partial(acl_requests.read_ahead, members),
+        Request("PUT", b"", b"", {}, body, store=lambda: replica.store),
+        lambda engine: acl_crud.replacing(
+            None, acl_requests.read_policy(members, engine, "id"), str
+        ),
+    )
+    if last == "read":
+        await writing
+        token = Token("t", "s", grants=Grants(("id",)))
+        assert len(list(rules_of(replica.store.engine, token, "dc1"))) == 1000
+    else:
+        with pytest.raises(Refusal, match="misspelt"):
+            await writing
+    assert len(readers) == 1
+    assert threading.current_thread() not in readers
+
+
+async def test_so_are_those_of_a_client(ruled: Ruled, monkeypatch: pytest.MonkeyPatch) -> None:
+    readers = note_readers(monkeypatch)
+    await ruled.make("policy", Name="p", Rules=long_rules("read"))
+    assert len(readers) == 1
+    assert threading.current_thread() not in readers

@@ -1,0 +1,165 @@
+"""Everything that a restore leaves out is named, and nothing is left out because of its size."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kvnode.backup.archive import state as kinds
+from kvnode.errors import LevelTooLow
+from kvnode.feature_levels import level_of
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreFinish
+from tests.backup.archive.archives import ID, SESSION, archive, state
+from tests.backup.conftest import PATH, NewSite, Site, skipped
+
+NODE = {b"Node": b"db", b"Address": b"10.0.0.7"}
+
+
+def service(name: bytes, **fields: Any) -> tuple[int, Any]:
+    named = {field.encode(): value for field, value in fields.items()}
+    return kinds.REGISTER, NODE | {b"Service": {b"ID": name, b"Service": name} | named}
+
+
+def policy(name: bytes, rules: bytes) -> tuple[int, Any]:
+    return kinds.ACL_POLICY, {b"ID": name, b"Name": name, b"Rules": rules}
+
+
+def token(secret: bytes, *policies: bytes, description: bytes = b"") -> tuple[int, Any]:
+    links = [{b"ID": name} for name in policies]
+    fields = {b"AccessorID": secret.ljust(36, b"a"), b"SecretID": secret, b"Policies": links}
+    return kinds.ACL_TOKEN, fields | {b"Description": description}
+
+
+async def test_every_unsupported_record_is_named(site: Site) -> None:
+    agent = {b"Node": b"agent", b"Address": b"h"}
+    ports = [{b"Name": b"a", b"Port": 1}, {b"Name": b"b", b"Port": 2, b"Default": True}]
+    rule = {b"AuthMethod": b"jwt", b"BindName": b"x"}
+    query = {b"ID": ID, b"Name": b"q", b"Token": b"secret", b"Service": {b"Service": b"web"}}
+    records = [
+        service(b"many", Ports=ports),
+        service(b"one", Ports=ports[:1]),
+        service(b"proxy", Kind=b"connect-proxy"),
+        service(b"socket", SocketPath=b"/s"),
+        (0, NODE | {b"Check": {b"CheckID": b"of-proxy", b"ServiceID": b"proxy"}}),
+        (0, NODE | {b"Check": {b"CheckID": b"grpc", b"Definition": {b"GRPC": b"h:1"}}}),
+        (0, agent | {b"Service": {b"ID": b"web", b"Service": b"web"}}),
+        (0, agent | {b"Check": {b"CheckID": b"serfHealth"}}),
+        (kinds.PREPARED_QUERY, query),
+        (kinds.PREPARED_QUERY, {b"ID": ID[:-1] + "0", b"Name": b"no\x1bservice"}),
+        (kinds.ACL_TOKEN, {b"SecretID": b"secret", b"Description": b"legacy"}),
+        (kinds.ACL_AUTH_METHOD, {b"Name": b"sso", b"Type": b"oidc"}),
+        (kinds.ACL_AUTH_METHOD, {b"Name": b"jwt", b"Type": b"jwt"}),
+        (kinds.ACL_BINDING_RULE, rule | {b"ID": b"odd", b"BindType": b"unknown"}),
+        (kinds.ACL_BINDING_RULE, rule | {b"ID": b"good", b"BindType": b"role"}),
+        (12, {b"SourceName": b"web"}),
+        (9, {b"MaxTrailingLogs": 250}),
+    ]
+    report = await site.restore(archive(state(records)))
+    assert skipped(report) == {
+        "port list": ["db/many"],
+        "service": ["db/proxy", "db/socket", "agent/web"],
+        "check": ["db/of-proxy"],
+        "check definition": ["db/grpc"],
+        "token of a prepared query": ["q"],
+        "prepared query": ["no?service"],
+        "Intention": [],
+        "token": ["legacy"],
+        "auth method": ["sso"],
+        "binding rule": ["jwt/odd"],
+    }
+    assert "secret" not in str(report)
+    services = (await site.send("GET", "/v1/catalog/node/db"))["Services"]
+    assert {name: one["Port"] for name, one in services.items()} == {"many": 2, "one": 1}
+    assert [one["ID"] for one in await site.send("GET", "/v1/acl/binding-rules")] == ["good"]
+    response = await site.ask("PUT", PATH, archive(state([(12, {}), (12, {})])))
+    assert (response.body, response.headers["x-kvnode-skipped"]) == (b"", "2")
+
+
+async def test_a_policy_with_a_mistake_still_denies(site: Site) -> None:
+    records = [
+        policy(b"all", b'key_prefix "" { policy = "read" }'),
+        policy(b"word", b'key "a" { policy = "deny" }\nfuture = "read"'),
+        policy(b"syntax", b'key "a" { policy = "deny"'),
+        token(b"w", b"all", b"word"),
+        token(b"s", b"all", b"syntax"),
+    ]
+    report = await site.restore(archive(state(records)))
+    assert skipped(report) == {"policy": ["syntax"]}
+    assert ["'word'" in warning for warning in report["Warnings"]] == [True]
+    for secret, path, status in (("w", "a", 403), ("w", "b", 404), ("s", "a", 403)):
+        assert (await site.ask("GET", f"/v1/kv/{path}", secret=secret)).status == status
+
+
+@pytest.mark.parametrize("level", [1, 2])
+async def test_large_records_are_restored(new_site: NewSite, level: int) -> None:
+    """The tokens are too large for one log entry."""
+    site = await new_site(level)
+    tokens = [token(b"%d-" % number, b"p", description=b"d" * 450_000) for number in range(20)]
+    session = 3, SESSION | {b"Name": b"n" * 66_000}
+    records = [session, *tokens, policy(b"p", b'key_prefix "" { policy = "read" }')]
+    report = await site.restore(archive(state(records)))
+    assert (report["ACLs"], report["Skipped"]) == ("restored", [])
+    for number in range(20):
+        assert (await site.ask("GET", "/v1/kv/a", secret=f"{number}-")).status == 404
+    assert len((await site.send("GET", f"/v1/session/info/{ID}"))[0]["Name"]) == 66_000
+    assert max(len(repr(one)) for one in site.node.replica.commands) < 8 << 20
+
+
+async def test_a_lower_feature_level_states_its_weaker_guarantee(
+    site: Site, new_site: NewSite
+) -> None:
+    await site.fill("old")
+    saved, target = await site.save(), await new_site(1)
+    assert (await target.ask("PUT", PATH + "?acls=replace", saved)).status == 400
+    report = await target.restore(saved)
+    assert (report["Atomic"], report["ACLs"]) == (False, "restored")
+    assert "below feature level 2" in report["Warnings"][0]
+    assert target.node.replica.store.meta.index_offset == 0
+    finish = target.node.replica.commands[-1]
+    assert finish == RestoreFinish(*finish[:2]), "older members can read it"
+    assert (await target.restore(saved))["ACLs"] == "kept"
+
+
+async def test_a_lower_feature_level_admits_a_partial_restore(
+    site: Site, new_site: NewSite
+) -> None:
+    await site.fill("old")
+    target = await new_site(1)
+    write = target.node.replica.write
+
+    def intruding(command: Any, done: Any) -> None:
+        if type(command).__name__ == "AclWrite":
+            target.apply(KvSet(b"late", b"1"))
+        write(command, done)
+
+    target.node.replica.write = intruding  # type: ignore[method-assign]
+    response = await target.ask("PUT", PATH + "?once=a", await site.save())
+    assert (response.status, "may have been added" in response.text) == (409, True)
+
+
+async def test_feature_level_0_names_the_records_that_it_cannot_store(
+    site: Site, new_site: NewSite
+) -> None:
+    await site.fill("old")
+    target = await new_site(0)
+    write = target.node.replica.write
+
+    def at_level_0(command: Any, done: Any) -> None:
+        if level_of(command):
+            done(None, LevelTooLow("a member runs 0.1.0"))
+        else:
+            write(command, done)
+
+    target.node.replica.write = at_level_0  # type: ignore[method-assign]
+    report = await target.restore(await site.save())
+    assert report["ACLs"] == "left out"
+    assert skipped(report) == {
+        "set of ACLs": [],
+        "node": ["old"],
+        "service": ["old/old"],
+        "check": ["old/old"],
+        "prepared query": ["old"],
+    }
+    assert await target.send("GET", "/v1/kv/?keys") == ["old"]

@@ -1,0 +1,184 @@
+"""Everything that the API accepts, or accepted in an earlier release, can be saved and restored."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import pytest
+
+from kvnode.feature_levels import LEVEL
+from kvnode.store.commands.catalog import Deregister
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.encoding.catalog import MEMBER_CHECK
+from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
+from kvnode.store.store import Store
+from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.backup.random_writes import Ask, RandomWrites, dump, jwt_config
+from tests.chaos.processes import Cluster, cluster
+from tests.conformance.conftest import consul, consul_settings
+from tests.conformance.wire import Answer, Wire
+from tests.http.conftest import Start, start
+from tests.http.fake_replica import REGISTERED
+from tests.upgrades import released
+
+__all__ = ["consul", "consul_settings", "start"]
+
+OPENAPI = released.ROOT / "kvnode/http/openapi.json"
+SNAPSHOT = "/v1/snapshot"
+NOT_IN_ARCHIVES = (
+    *("/v1/operator/", "/upgrade/", "/v1/agent/join/", "/v1/agent/leave", "/v1/agent/force-leave/"),
+    *("/v1/agent/reload", "/v1/agent/token/", "/v1/agent/maintenance", "/v1/event/", SNAPSHOT),
+    *("/v1/session/renew/", "/v1/acl/templated-policy/preview/", "/v1/acl/{part}"),
+)
+"""Write routes that change the membership or the settings of a cluster or a node, or store nothing."""
+TESTED_ELSEWHERE = ("/v1/acl/bootstrap",)
+
+
+async def empty_node(start: Start) -> Ruled:
+    node = await start(
+        acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
+    )
+    # Each cluster's member has its own ID, as on real nodes.
+    assert REGISTERED.record is not None
+    member = REGISTERED._replace(record=REGISTERED.record._replace(node_id=str(uuid4())))
+    for command in (RaiseLevel(LEVEL), Deregister(member.node), member):
+        node.replica.write(command, lambda _result, _error: None)
+    return Ruled(node)
+
+
+def hidden_state(store: Store) -> dict[str, Any]:
+    """Return stored data that the API does not show: check definitions, secrets and lock-delays."""
+    view = store.view()
+    registry = view.registry()
+    found: dict[str, Any] = {}
+    for node in list(registry.nodes()):
+        # A record may spell the name of its node in another case, which means the same node.
+        for service in list(registry.services(node.name)):
+            found[f"service {node.name} {service.service_id}"] = service._replace(node=node.name)
+        for check in list(registry.checks(node.name)):
+            found[f"check {node.name} {check.check_id}"] = check._replace(node=node.name)
+    del found["service kvnode-0 consul"], found[f"check kvnode-0 {MEMBER_CHECK}"]
+    found |= {f"delay {raw!r}": decode_delay(raw, row)[1] for raw, row in view.rows(DELAYS)}
+    found["secrets"] = [raw for raw, _ in view.rows(ACL) if raw[1:].startswith(b"secret\0")]
+    view.close()
+    return found
+
+
+def assert_same(restored: dict[str, Any], original: dict[str, Any]) -> None:
+    """Report the first differing record, because a diff of both dumps would take minutes."""
+    for name in sorted(restored.keys() | original.keys()):
+        assert restored.get(name) == original.get(name), name[:200]
+
+
+async def save(ask: Ask) -> bytes:
+    saved = await ask("GET", SNAPSHOT)
+    assert saved.status == 200, saved.body
+    return saved.body
+
+
+async def restore(ask: Ask, archive: bytes) -> None:
+    restored = await ask("PUT", SNAPSHOT + "?report", archive)
+    assert restored.status == 200, restored.body
+    assert restored.json["Skipped"] == []
+
+
+async def round_trip(start: Start, seed: int, count: int) -> RandomWrites:
+    old, new = await empty_node(start), await empty_node(start)
+    writes = RandomWrites(old.ask, seed, "kvnode-0")
+    await writes.run(count)
+    await restore(new.ask, await save(old.ask))
+    assert_same(await dump(new.ask), await dump(old.ask))
+    assert_same(hidden_state(new.node.replica.store), hidden_state(old.node.replica.store))
+    return writes
+
+
+def test_random_writes_cover_every_route_that_stores_data() -> None:
+    declared = {
+        f"{method.upper()} {path}"
+        for path, methods in json.loads(OPENAPI.read_text())["paths"].items()
+        for method in methods.keys() & {"put", "post", "delete"}
+        if not path.startswith(NOT_IN_ARCHIVES + TESTED_ELSEWHERE)
+    }
+    assert set(RandomWrites(Ruled.ask, 0, "").routes) == declared
+
+
+async def test_random_writes_survive_a_save_and_a_restore(start: Start) -> None:
+    await round_trip(start, 0, 300)
+
+
+@pytest.mark.slow
+async def test_accepted_writes_of_every_route_survive_a_save_and_a_restore(start: Start) -> None:
+    accepted: Counter[str] = Counter()
+    for seed in range(1, 4):
+        writes = await round_trip(start, seed, 800)
+        accepted += writes.accepted
+    assert set(accepted) == set(writes.routes)
+
+
+@pytest.mark.chaos
+async def test_consul_restores_an_archive_of_random_writes(start: Start, consul: Wire) -> None:
+    """Consul panics on a record that it finds invalid, such as service metadata that only kvnode accepts."""
+    node = await empty_node(start)
+    await RandomWrites(node.ask, 1, "kvnode-0").run(400)
+    meta = {"valid": "1", "not valid": "2", "consul-x": "3"}
+    body = {"Node": "db", "Address": "db.invalid", "Service": {"Service": "odd", "Meta": meta}}
+    assert (await node.ask("PUT", "/v1/catalog/register", json.dumps(body))).status == 200
+    try:
+        assert (await consul("PUT", SNAPSHOT, await save(node.ask))).status == 200
+        (instance,) = (await consul("GET", "/v1/catalog/service/odd")).json
+        assert instance["ServiceMeta"] == {"valid": "1"}
+        keys = [(await ask("GET", "/v1/kv/k/?keys")).json for ask in (consul, node.ask)]
+        assert keys[0] == keys[1]
+    finally:
+        await consul.close()
+
+
+def asking(made: Cluster) -> Ask:
+    async def ask(method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT) -> Answer:
+        wire = Wire("127.0.0.1", made.nodes[0].http_port)
+        try:
+            return await wire(method, path, body, {"X-Consul-Token": secret})
+        finally:
+            await wire.close()
+
+    return ask
+
+
+@pytest.mark.slow
+async def test_records_that_only_0_2_0_accepted_can_be_saved_and_restored(tmp_path: Path) -> None:
+    flags = ["--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}"]
+    nested: Any = json.loads("[" * 600 + "]" * 600)
+    configs = ({"ClockSkewLeeway": 10**20}, {"BoundAudiences": nested}, {"BoundIssuer": "\ud800"})
+    query = {"Name": "odd", "Service": {"Service": "web", "NodeMeta": {"\ud800": "x"}}}
+    large = [
+        ("PUT", "/v1/session/create", {"Name": "n" * 66_000}),
+        ("POST", "/v1/query", query),
+        *[("PUT", "/v1/acl/auth-method", {"Name": f"odd{n}", "Type": "jwt", "Config": jwt_config() | more})
+          for n, more in enumerate(configs)],
+        *[("POST", "/v1/query", {"Name": f"large{n}", "Service": {"Service": "s" * 450_000}})
+          for n in range(10)],
+    ]  # fmt: skip
+    environment = released.environment("0.2.0")
+    async with (
+        cluster(tmp_path / "old", 1, flags=flags, environment=environment) as old,
+        cluster(tmp_path / "new", 1, flags=flags) as new,
+    ):
+        await old.ready()
+        ask_old, ask_new = asking(old), asking(new)
+        await RandomWrites(ask_old, 0, "kvnode-0", probes=False).run(200)
+        for method, path, body in large:
+            answer = await ask_old(method, path, json.dumps(body).encode())
+            assert answer.status == 200, answer.body
+        assert (await ask_old("GET", SNAPSHOT)).status == 500, "0.2.0 cannot save these records"
+        (node,) = old.nodes
+        node.stop()
+        node.environment = {}
+        node.start()
+        await old.ready()
+        await new.ready()
+        await restore(ask_new, await save(ask_old))
+        assert_same(await dump(ask_new), await dump(ask_old))

@@ -1,0 +1,138 @@
+"""``kvnode acl apply``, with what the chart gives it: who may do what afterwards."""
+
+from __future__ import annotations
+
+import json
+import urllib.error
+import urllib.request
+import uuid
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from kvnode.cli.app import app
+from kvnode.tls import authority
+from tests.cli.conftest import Node
+from tests.deployment.charts import HERE, render, the
+
+Run = Callable[..., Result]
+MANAGEMENT = str(uuid.uuid4())
+TOKENS = {name: str(uuid.uuid4()) for name in ("metrics", "jobs")}
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A node that refuses everything without a token."""
+    node = Node(
+        "--dev", "--http-port=0", "--peer-port=0", "--acl-enabled", "--acl-default-policy=deny",
+        f"--acl-initial-management={MANAGEMENT}", cwd=tmp_path_factory.mktemp("node"),
+    )  # fmt: skip
+    yield node.ready()
+    node.process.kill()
+    node.process.wait()
+
+
+def run(url: str, token: str, *words: str) -> Result:
+    environ = {"CONSUL_HTTP_ADDR": url, "CONSUL_HTTP_TOKEN": token}
+    return CliRunner().invoke(app, list(words), env=environ)
+
+
+def document(folder: Path) -> dict[str, Any]:
+    """The chart's, with the Secrets that its Job mounts in a folder."""
+    for name, token in TOKENS.items():
+        (folder / "acl").mkdir(exist_ok=True)
+        (folder / "acl" / name).write_text(token + "\r\n", encoding="utf-8-sig")  # as on Windows
+    (folder / "reviewer").mkdir(exist_ok=True)
+    (folder / "reviewer" / "ca.crt").write_bytes(authority.make_ca().cert)
+    (folder / "reviewer" / "token").write_text("a.b.c")
+    objects = render("helm-4", (HERE / "values" / "acl.yaml").read_text())
+    text = the(objects, "ConfigMap", "kvnode-acl")["data"]["access.json"]
+    found: dict[str, Any] = json.loads(text.replace("@/etc/kvnode", f"@{folder}"))
+    return found
+
+
+def test_tokens_of_the_chart_may_do_their_work_and_no_more(url: str, tmp_path: Path) -> None:
+    """And applying it again changes nothing, as Argo CD does."""
+    access, file = document(tmp_path), tmp_path / "access.json"
+    file.write_text(json.dumps(access))
+    assert run(url, "", "acl", "apply", str(file)).exit_code == 2
+    done = run(url, MANAGEMENT, "acl", "apply", str(file))
+    assert done.exit_code == 0, done.output
+    assert "token kvnode-jobs: made" in done.output
+    assert not any(token in done.output for token in (MANAGEMENT, *TOKENS.values()))
+    again = run(url, MANAGEMENT, "acl", "apply", str(file), "--output", "json")
+    assert (again.exit_code, "made" in again.output) == (0, False), again.output
+    told = json.loads(again.stdout)["items"]
+    assert {"kind": "token", "name": "kvnode-jobs", "outcome": "kept"} in told
+
+    jobs, metrics = TOKENS["jobs"], TOKENS["metrics"]
+    assert run(url, jobs, "kv", "put", "helm-test/a", "b").exit_code == 0
+    assert run(url, jobs, "kv", "put", "a", "b").exit_code == 2
+    assert json.loads(run(url, jobs, "members", "--output", "json").stdout)[0]["leader"]
+    assert run(url, jobs, "operator", "raft", "list-peers").exit_code == 0
+    assert run(url, jobs, "snapshot", "save", str(tmp_path / "a.snap")).exit_code == 2
+    saved = run(url, MANAGEMENT, "snapshot", "save", str(tmp_path / "a.snap"))
+    assert saved.exit_code == 0, saved.output
+    assert status(f"{url}/metrics", metrics) == 200
+    assert status(f"{url}/metrics", jobs) == 403
+    assert status(f"{url}/kv/helm-test/a", metrics) == 403
+
+
+def status(url: str, token: str) -> int:
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
+    try:
+        with urllib.request.urlopen(request, timeout=10) as answer:
+            return int(answer.status)
+    except urllib.error.HTTPError as error:
+        error.close()
+        return error.code
+
+
+def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path) -> None:
+    """Else whoever could log in by the old one still could."""
+    access, file = document(tmp_path), tmp_path / "access.json"
+    for selector in ("", 'serviceaccount.name=="shop"'):
+        access["BindingRules"][0]["Selector"] = selector
+        file.write_text(json.dumps(access))
+        assert run(url, MANAGEMENT, "acl", "apply", str(file)).exit_code == 0
+    request = urllib.request.Request(
+        f"{url}/v1/acl/binding-rules", headers={"X-Consul-Token": MANAGEMENT}
+    )
+    with urllib.request.urlopen(request, timeout=10) as answer:
+        assert [rule["Selector"] for rule in json.load(answer)] == ['serviceaccount.name=="shop"']
+
+
+def test_second_apply_keeps_a_token_with_a_ttl_and_updates_bind_variables(
+    url: str, tmp_path: Path
+) -> None:
+    access, file = document(tmp_path), tmp_path / "access.json"
+    access["Tokens"] = [{"SecretID": "44444444-4444-4444-8444-444444444441", "ExpirationTTL": "1h"}]
+    rule = {"BindType": "templated-policy", "BindName": "builtin/service"}
+    for name in ("old", "new"):
+        access["BindingRules"][0] |= rule | {"BindVars": {"Name": name}}
+        file.write_text(json.dumps(access))
+        done = run(url, MANAGEMENT, "acl", "apply", str(file))
+        assert done.exit_code == 0, done.output
+        assert "binding rule builtin/service: made" in done.output
+    assert "binding rule builtin/service: deleted" in done.output
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{",
+        "[]",
+        '{"Token": []}',
+        '{"Tokens": null}',
+        '{"Roles": ["a"]}',
+        '{"Tokens": [{"SecretID": "@/no/such/file"}]}',
+    ],
+)
+def test_a_file_that_is_none_changes_nothing(text: str, tmp_path: Path) -> None:
+    (tmp_path / "access.json").write_text(text)
+    assert (
+        run("http://127.0.0.1:0", "", "acl", "apply", str(tmp_path / "access.json")).exit_code == 2
+    )

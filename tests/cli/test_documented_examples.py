@@ -1,0 +1,176 @@
+"""The shell examples in docs/*.md work as they stand, and print what the pages show."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import pytest
+
+from tests.cli.examples import run_example
+
+ROOT = Path(__file__).parents[2]
+
+NOT_RUN: Final = {
+    "helm ": "needs Kubernetes; tests/deployment",
+    "kubectl ": "needs Kubernetes; tests/deployment",
+    "--cacert ca.crt": "needs Kubernetes; tests/deployment",
+    "s3://": "needs a cloud; tests/cli/test_object_store.py",
+    "consul ": "needs access rules; tests/acl",
+    "/v1/acl/": "needs access rules; tests/acl",
+    "kvnode agent ": "runs until it is ended, and looks for others; tests/cli/commands/test_agent.py",
+    "kvnode lock locks/backup": "needs the user's script; tests/cli/children/test_user_command.py",
+    "make -j4": "needs the user's Makefile; tests/cli/children/test_user_command.py",
+    "<node id>": "a part of a command",
+    "transfer-leader": "needs three nodes; tests/cli/commands/test_kv_extra.py",
+    "dig ": "needs the port for DNS; tests/dns",
+    "kvnode dev ": "takes ports that may be in use; tests/cli/commands/test_dev.py",
+    "https://127.0.0.1:8500": "needs that cluster; tests/cli/commands/test_dev.py",
+    "localhost:8500/\n": "needs a node with root_key; tests/http",
+    "-N ": "never ends; tests/http",
+    "--watch": "never ends; tests/cli/children/test_user_command.py",
+    "kvnode sync app/": "never ends; tests/cli/children/test_user_command.py",
+    "/upgrade/finalize": "is there for a cluster of two versions; tests/upgrades",
+    "check-session": "needs a key, a lock and their numbers; tests/client/test_holding.py",
+}
+"""What of a command, with a line end behind it, keeps it from being run here, and why."""
+OTHER_HOST: Final = re.compile(
+    r"localhost:(?!8500\b)|://(?!localhost[:/])|(?<![\w/.-])(?!localhost\b)[\w-]+(\.[\w-]+)*:\d{2,5}\b"
+    r"|[\w-]\.(example|com|io|net|org)\b|\b\d+\.\d+\.\d+\.\d+\b"
+)
+"""An address that is not the test's own node: whatever a page may say one day, nobody else is asked."""
+DIFFERENT: Final = {
+    "autopilot/health": "shows a cluster that is not healthy",
+    "health/ready": "shows a node that is not ready",
+    "cas=12": "the key has another index",
+    "cas=0": "somebody may have set it before",
+    "as_of=41": "the cluster has other indexes",
+}
+"""Commands that print something else here."""
+
+FILES: Final = {
+    "photo.jpg": "x",
+    "settings.yaml": "db: {host: x}\nworkers: 4\n",
+    "config/db/host": "x",
+    "site.j2": "",
+}
+KEYS: Final = ("app/a", "app/b", "app/c", "app/env/a", "app/workers", "live/x", "old")
+
+
+class Example(NamedTuple):
+    """A command, and the first line of what it prints; empty if that is not shown."""
+
+    command: str
+    shown: str
+
+
+def examples(page: str) -> Iterator[Example]:
+    """Yield the examples of a page in their order."""
+    lines = (ROOT / "docs" / page).read_text().splitlines()
+    while lines:
+        line = lines.pop(0)
+        begin = re.match(r"(\$ )|    (?=(?:curl|kvnode|consul|dig|helm|kubectl) )", line)
+        if begin is None:
+            continue
+        command = line[begin.end() :]
+        while not _is_whole(command):
+            command += "\n" + lines.pop(0)
+        ends = not begin[1] or lines[0].startswith(("$ ", "```")) or command.startswith("cat ")
+        yield Example(command, "" if ends else lines[0])
+
+
+def is_run(command: str) -> bool:
+    """Whether nothing keeps it from being run here."""
+    if any(part in command + "\n" for part in NOT_RUN):
+        return False
+    # The names in a certificate are not asked.
+    return command.startswith("kvnode tls ") or OTHER_HOST.search(command) is None
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "kvnode agent --data-dir x", "kvnode members --http-addr n1.example", "curl http://10.0.0.5/",
+        "kvnode members --http-addr n1:8500", "curl https://kvnode.example.org/x", "curl 10.0.0.5:8500/kv/a",
+        "curl localhost:8501/pods",
+    ],
+)  # fmt: skip
+def test_nobody_else_is_asked(command: str) -> None:
+    assert not is_run(command)
+
+
+def _is_whole(command: str) -> bool:
+    try:
+        shlex.split(command, comments=True)
+    except ValueError:
+        return False
+    return not command.endswith("\\")
+
+
+def _pattern(shown: str) -> str:
+    """Match what a page shows: of JSON its kind; else numbers and spaces may be others."""
+    if shown[0] in "[{":
+        return re.escape(shown[0]) + ".*"
+    return re.sub(r"\d+", r"-?\\d+", re.sub(r"(\\ )+", r"\\s+", re.escape(shown)))
+
+
+def run_page(page: str, address: str, folder: Path) -> list[str]:
+    """Run a page's examples in a folder; return what is wrong."""
+    for name, content in FILES.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(content)
+    (folder / "kubectl").write_text("#!/bin/sh\ncat\n")
+    (folder / "kubectl").chmod(0o755)
+    wrong = []
+    ids: dict[str, str] = {}
+    for command, shown in examples(page):
+        if not is_run(command):
+            continue
+        _store_keys(address)
+        text = re.sub(r"(http://)?localhost:8500", address, command).replace("/etc/", "etc/")
+        for there, here in ids.items():
+            text = text.replace(there, here)
+        done = run_example(text, {"KVNODE_HTTP_ADDR": address}, folder)
+        told = done.stdout + done.stderr
+        ids |= dict(zip(_ids(shown), _ids(told), strict=False))
+        is_free = not shown or any(part in command for part in DIFFERENT)
+        is_shown = is_free or any(map(re.compile(_pattern(shown)).fullmatch, told.splitlines()))
+        if done.code or not is_shown:
+            wrong.append(f"$ {text}\n{told[:500]}\nand not {shown}")
+    return wrong
+
+
+def _store_keys(address: str) -> None:
+    body = json.dumps([{"KV": {"Verb": "set", "Key": key, "Value": "MQ=="}} for key in KEYS])
+    request = urllib.request.Request(f"{address}/v1/txn", body.encode(), method="PUT")
+    urllib.request.urlopen(request, timeout=20).close()
+
+
+def _ids(text: str) -> list[str]:
+    return re.findall(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", text)
+
+
+PAGES: Final = [
+    page.name
+    for page in sorted((ROOT / "docs").glob("*.md"))
+    if any(is_run(each.command) for each in examples(page.name))
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", PAGES)
+def test_its_examples(cluster_of_one: str, page: str, tmp_path: Path) -> None:
+    assert run_page(page, cluster_of_one, tmp_path) == []
+
+
+def test_each_reason_is_needed() -> None:
+    commands = [
+        each.command + "\n" for page in (ROOT / "docs").glob("*.md") for each in examples(page.name)
+    ]
+    parts = [*NOT_RUN, *DIFFERENT]
+    assert [part for part in parts if not any(part in command for command in commands)] == []

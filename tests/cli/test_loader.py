@@ -1,0 +1,81 @@
+"""Commands that scripts and probes call all the time load little: counted, never timed."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+HEAVY = {
+    "aiohttp", "rich", "structlog", "cryptography", "rocksdict", "msgpack",
+    "kvnode.agent", "kvnode.backup", "kvnode.config", "kvnode.http", "kvnode.kubernetes", "kvnode.raft",
+    "kvnode.replica", "kvnode.store", "kvnode.tls", "kvnode.transport",
+}  # fmt: skip
+
+QUICK = {
+    "kvnode", "kvnode.cli", "kvnode.cli.formatting", "kvnode.cli.main", "kvnode.cli.fast_start.commands",
+    "kvnode.cli.fast_start", "kvnode.cli.fast_start.request", "kvnode.cli.streams", "kvnode.errors",
+}  # fmt: skip
+"""All that the quickest commands load besides the standard library."""
+PARSING = {"kvnode.client", "kvnode.client.results"}
+"""What those load, too, that read more than a value."""
+SLOW_STANDARD = {"asyncio", "dataclasses", "inspect", "logging", "pathlib", "subprocess"}
+
+RUN = """
+import sys
+before = set(sys.modules)
+import atexit
+from kvnode.cli.main import main
+atexit.register(lambda: print(*set(sys.modules) - before, file=sys.stderr))
+main(sys.argv[1:])
+"""
+
+
+@pytest.mark.parametrize(
+    "words",
+    ["kv put loading/q 1", "kv get --stale loading/q", "kv list loading/q", "kv delete loading/q"],
+)
+def test_the_quickest_commands_load_little_more_than_an_http_client(
+    cluster_of_one: str, words: str
+) -> None:
+    if "get" in words:
+        run(cluster_of_one, "kv put loading/q 1")
+    loaded = run(cluster_of_one, words)
+    assert others(loaded) == QUICK
+    assert loaded & SLOW_STANDARD == set()
+
+
+@pytest.mark.parametrize("words", ["members", "kv list -o json loading/"])
+def test_those_that_parse_lists_load_little_more(cluster_of_one: str, words: str) -> None:
+    loaded = run(cluster_of_one, words)
+    assert others(loaded) == QUICK | PARSING
+    assert "asyncio" not in loaded
+
+
+def others(loaded: set[str]) -> set[str]:
+    """Those that are not of the standard library."""
+    return {name for name in loaded if name.split(".")[0] not in sys.stdlib_module_names}
+
+
+@pytest.mark.parametrize("words", ["lock loading/lock true", "kv get --detailed loading/a"])
+def test_no_command_loads_what_a_node_or_a_long_lived_client_needs(
+    cluster_of_one: str, words: str
+) -> None:
+    if "get" in words:
+        run(cluster_of_one, "kv put loading/a 1")
+    loaded = run(cluster_of_one, words)
+    assert "kvnode.client.plain" in loaded, "the list is that of a command"
+    assert loaded & HEAVY == set()
+    assert ("typer" in loaded) == ("lock" not in words)
+
+
+def run(address: str, words: str) -> set[str]:
+    """Run a command that must succeed; return the modules that it had loaded at its end."""
+    done = subprocess.run(
+        [sys.executable, "-c", RUN, *words.split()],
+        env=os.environ | {"KVNODE_HTTP_ADDR": address}, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stderr[:2000]
+    return set(done.stderr.splitlines()[-1].split())

@@ -1,0 +1,185 @@
+"""What the chart takes over from the release that is there: it asks a stand-in of the API server."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator, Sequence
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, ClassVar
+
+import pytest
+
+from tests.deployment.charts import HELMS, Object, helm, parsed, render, the
+
+VALUES: dict[str, Any] = {
+    "global": {"storageClass": "fast"},
+    "readReplicas": {"enabled": True, "autoscaling": {"enabled": True}},
+    "backup": {"enabled": True},
+}
+PLACE = "/apis/apps/v1/namespaces/default/statefulsets"
+CLAIMS = "/api/v1/namespaces/default/persistentvolumeclaims"
+CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
+ACL: dict[str, Any] = {"acl": {"enabled": True}}
+
+
+def owned(name: str) -> dict[str, Any]:
+    """Return the metadata of an object of the release that its name begins with."""
+    return {
+        "name": name,
+        "labels": {"app.kubernetes.io/managed-by": "Helm"},
+        "annotations": {
+            "meta.helm.sh/release-name": name.partition("-")[0],
+            "meta.helm.sh/release-namespace": "default",
+        },
+    }
+
+
+def stateful(name: str, replicas: int) -> dict[str, Any]:
+    claims = [
+        {"metadata": {"name": "data"}, "spec": {}},
+        {"metadata": {"name": "more"}, "spec": {"storageClassName": "slow"}},
+    ]
+    return {
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": owned(name),
+        "spec": {"replicas": replicas, "volumeClaimTemplates": claims},
+    }  # fmt: skip
+
+
+def claim(name: str, storage_class: str) -> dict[str, Any]:
+    return {
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": owned(name),
+        "spec": {"storageClassName": storage_class},
+    }  # fmt: skip
+
+
+def config_map(name: str, annotations: dict[str, str]) -> dict[str, Any]:
+    metadata = owned(name)
+    metadata["annotations"] |= annotations
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
+
+
+def discovery(objects: Sequence[Object]) -> dict[str, Any]:
+    """Return what an API server with the kinds of these objects says about itself."""
+    kinds = sorted({(o["apiVersion"], o["kind"]) for o in objects})
+    versions = {
+        version: {"groupVersion": version, "version": version.rpartition("/")[2]}
+        for version, _ in kinds
+    }
+    groups = [
+        {"name": name.partition("/")[0], "versions": [version], "preferredVersion": version}
+        for name, version in versions.items()
+        if "/" in name
+    ]
+    answers: dict[str, Any] = {
+        "/version": {"major": "1", "minor": "36", "gitVersion": "v1.36.2"},
+        "/api": {"kind": "APIVersions", "versions": ["v1"]},
+        "/apis": {"kind": "APIGroupList", "groups": groups},
+    }
+    for version in versions:
+        resources = [
+            {"name": f"{kind.lower()}s", "namespaced": True, "kind": kind, "verbs": ["get"]}
+            for of, kind in kinds
+            if of == version
+        ]
+        path = f"/apis/{version}" if "/" in version else f"/api/{version}"
+        answers[path] = {
+            "kind": "APIResourceList", "groupVersion": version, "resources": resources,
+        }  # fmt: skip
+    return answers
+
+
+class Handler(BaseHTTPRequestHandler):
+    answers: ClassVar[dict[str, Any]] = {}
+
+    def do_GET(self) -> None:
+        answer = self.answers.get(self.path.partition("?")[0])
+        body = json.dumps(answer or {"kind": "Status", "code": 404, "reason": "NotFound"}).encode()
+        self.send_response(200 if answer else 404)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+@pytest.fixture(scope="module")
+def api() -> Iterator[str]:
+    Handler.answers = discovery(render("helm-4", VALUES, release="kv")) | {
+        f"{PLACE}/kv-kvnode": stateful("kv-kvnode", 5),
+        f"{PLACE}/kv-kvnode-read": stateful("kv-kvnode-read", 3),
+        f"{PLACE}/2kv-kvnode": stateful("2kv-kvnode", 3),
+        f"{CONFIG_MAPS}/old-kvnode-bootstrap": config_map("old-kvnode-bootstrap", {}),
+        f"{CONFIG_MAPS}/acl-kvnode-bootstrap": config_map(
+            "acl-kvnode-bootstrap",
+            the(render("helm-4", ACL, release="acl"), "ConfigMap", "acl-kvnode-bootstrap")[
+                "metadata"
+            ]["annotations"],
+        ),
+        f"{CLAIMS}/kv-kvnode-backup": claim("kv-kvnode-backup", "fast"),
+        f"{CLAIMS}/kv-kvnode-data": claim("kv-kvnode-data", "standard"),
+    }
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def upgraded(
+    name: str, api: str, release: str, values: dict[str, Any], *flags: str
+) -> list[Object]:
+    command = ["template", release, "--namespace=default", "--dry-run=server", *flags]
+    done = helm(name, [*command, "--disable-openapi-validation", "--kube-apiserver", api], values)
+    assert done.returncode == 0, done.stderr
+    return parsed(done.stdout)
+
+
+@pytest.mark.parametrize("name", HELMS)
+def test_the_present_number_of_pods_and_the_class_of_claims_stay(name: str, api: str) -> None:
+    """``kubectl scale`` and the autoscaler change the one; nobody can change the other."""
+    objects = upgraded(name, api, "kv", VALUES)
+    voters = the(objects, "StatefulSet", "kv-kvnode")["spec"]
+    assert voters["replicas"] == 5
+    assert "storageClassName" not in voters["volumeClaimTemplates"][0]["spec"]
+    assert the(objects, "StatefulSet", "kv-kvnode-read")["spec"]["replicas"] == 3
+    # Made with the class that is still the global one, other than the voters'.
+    backup = the(objects, "PersistentVolumeClaim", "kv-kvnode-backup")
+    assert backup["spec"]["storageClassName"] == "fast"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "values", "flags", "has_secret"),
+    [
+        ("new", ACL, (), True),
+        ("new", ACL | {"peerSecret": {"withAcl": False}}, (), False),
+        ("new", ACL | {"extraEnv": [{"name": "KVNODE_PEER_SECRET", "value": "x" * 16}]}, (), False),
+        ("old", ACL, ("--is-upgrade",), False),
+        ("old", ACL, (), False),  # helm diff renders an upgrade as an install
+        ("acl", ACL, ("--is-upgrade",), True),
+        ("acl", {}, ("--is-upgrade",), True),
+    ],
+)
+def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
+    api: str, release: str, values: dict[str, Any], flags: tuple[str, ...], has_secret: bool
+) -> None:
+    objects = upgraded("helm-4", api, release, values, *flags)
+    pod = the(objects, "StatefulSet", f"{release}-kvnode")["spec"]["template"]["spec"]
+    assert ("peer-secret" in [volume["name"] for volume in pod["volumes"]]) is has_secret
+    recorded = the(objects, "ConfigMap", f"{release}-kvnode-bootstrap")["metadata"]
+    assert ("kvnode/peer-secret" in recorded.get("annotations", {})) is has_secret
+
+
+def test_a_claim_that_was_made_without_the_global_class_goes_on_without(api: str) -> None:
+    values = {"persistence": {"mode": "shared"}, "global": {"storageClass": "fast"}}
+    made = the(upgraded("helm-4", api, "kv", values), "PersistentVolumeClaim", "kv-kvnode-data")
+    assert "storageClassName" not in made["spec"]
+
+
+@pytest.mark.slow
+def test_a_release_whose_name_begins_with_a_digit_keeps_its_pods(api: str) -> None:
+    """Version 0.1.0 named them so, and Kubernetes 1.36 takes such names of Services."""
+    assert the(upgraded("helm-4", api, "2kv", {}), "StatefulSet", "2kv-kvnode")
+    assert the(upgraded("helm-4", api, "4096", {}), "StatefulSet", "kvnode-4096")

@@ -1,0 +1,61 @@
+"""An answer over TCP may hold thousands of records."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from typing import Any
+
+import pytest
+from dnslib import DNSRecord
+
+from kvnode.dns import DnsSettings, wire
+from kvnode.dns.truncation import Item, Limits, choose
+from kvnode.store.encoding.catalog import Service
+from tests.dns.test_server import register, running
+from tests.http.fake_replica import FakeReplica
+from tests.http.test_sliced_reads import Counted, measure
+
+QUESTION = bytes(DNSRecord.question("web.service.consul").pack())
+
+
+def test_few_calls_are_made_for_an_address_that_fits() -> None:
+    items = [Item(wire.Record(b"", wire.A, 0, number.to_bytes(4))) for number in range(5000)]
+    question, limits = wire.read_question(QUESTION), Limits.of(DnsSettings())
+    calls = 0
+
+    def count(frame: Any, event: str, _: Any) -> None:
+        nonlocal calls
+        calls += event == "call" and frame.f_globals["__name__"].startswith("kvnode")
+
+    sys.setprofile(count)
+    try:
+        reply = choose(items, question, limits, lambda _: (), is_tcp=True)
+    finally:
+        sys.setprofile(None)
+    assert len(reply.answer) == 4092
+    assert calls < 3 * len(reply.answer)
+
+
+@pytest.mark.parametrize("allow_stale", [True, False])
+async def test_clients_over_tcp_share_a_turn(
+    monkeypatch: pytest.MonkeyPatch, allow_stale: bool
+) -> None:
+    monkeypatch.setattr("kvnode.dns.server._TCP_TURN_S", 0.0, raising=False)
+    counted, write = Counted(), wire.write_reply
+
+    def counting(*args: Any) -> bytes:
+        counted.now += 1
+        return write(*args)
+
+    monkeypatch.setattr(wire, "write_reply", counting)
+    replica = FakeReplica()
+    register(replica, 10, Service("n", "web", "web"))
+    async with running(replica, dns_allow_stale=allow_stale) as server:
+        clients = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(10)]
+        for _, writer in clients:
+            writer.write(len(QUESTION).to_bytes(2) + QUESTION)
+        await measure(counted, lambda: asyncio.gather(*[one.readexactly(2) for one, _ in clients]))
+        for _, writer in clients:
+            writer.close()
+    assert (counted.most, counted.all) == (1, len(clients))

@@ -1,0 +1,120 @@
+"""Prepared queries. What is answered is compared with Consul's in ``tests/conformance``."""
+
+from __future__ import annotations
+
+import gc
+import json
+import random
+from types import TracebackType
+from typing import Any
+
+import pytest
+
+from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE
+from kvnode.store.commands.acl import read_acl_rows
+from tests.http.conftest import Node, Start
+from tests.http.test_sliced_reads import Counted, measure
+
+
+async def ask(node: Node, method: str, path: str, **members: Any) -> Any:
+    answer = await node.wire(method, path, json.dumps(members) if members else "")
+    assert answer.status == 200, answer.text
+    return answer.json if answer.body else None
+
+
+async def register(node: Node, *names: str) -> None:
+    for name in names:
+        service = {"Service": "web", "Port": 80}
+        await ask(node, "PUT", "/v1/catalog/register", Node=name, Address="a", Service=service)
+
+
+async def found(node: Node, asked: str) -> list[str]:
+    answer = await ask(node, "GET", f"/v1/query/{asked}")
+    return [item["Node"]["Node"] for item in answer["Nodes"]]
+
+
+async def test_the_nearest_comes_first_and_the_others_by_chance(node: Node) -> None:
+    await register(node, "kvnode-0", *[f"n{number}" for number in range(9)])
+    await ask(node, "POST", "/v1/query", Name="q", Service={"Service": "web", "Near": "n3"})
+    orders = {tuple(await found(node, "q/execute")) for _ in range(20)}
+    assert {order[0] for order in orders} == {"n3"}
+    assert len(orders) > 1
+    assert await found(node, "q/execute?near=_agent&limit=1") == ["kvnode-0"]
+
+
+async def test_no_turn_shuffles_all_instances(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, counted = await start(list_turn_s=0.0), Counted()
+    names = [f"n{number:03d}" for number in range(100)]
+    await register(node, *names)
+    await ask(node, "POST", "/v1/query", Name="q", Service={"Service": "web"})
+
+    class Chance(random.Random):
+        def getrandbits(self, bits: int, /) -> int:
+            counted.now += 1
+            return super().getrandbits(bits)
+
+    monkeypatch.setattr("kvnode.http.routes.queries.random", Chance(1))
+    assert sorted(await measure(counted, lambda: found(node, "q/execute"))) == names
+    assert counted.most < len(names) - 1 <= counted.all
+
+
+async def test_a_query_ends_with_its_session(node: Node) -> None:
+    session = (await ask(node, "PUT", "/v1/session/create", TTL="30s"))["ID"]
+    service = {"Service": "web"}
+    await ask(node, "POST", "/v1/query", Name="q", Session=session, Service=service)
+    assert await found(node, "q/execute") == []
+    await ask(node, "PUT", f"/v1/session/destroy/{session}")
+    assert (await node.wire("GET", "/v1/query/q/execute")).status == 404
+    assert await ask(node, "GET", "/v1/query") == []
+    await ask(node, "POST", "/v1/query", Name="Q", Service=service)
+    engine = node.replica.store.engine
+    rows = [len(list(read_acl_rows(engine, kind))) for kind in ("query", "query-name")]
+    assert rows == [1, 1], "the first one's are gone"
+    assert await found(node, "q/execute") == []
+
+
+async def test_a_template_may_have_the_longest_name(node: Node) -> None:
+    name, template = "n" * NAME_CHARACTERS_MAX, {"Type": TEMPLATE}
+    await ask(node, "POST", "/v1/query", Name=name, Template=template, Service={"Service": "web"})
+    assert await found(node, f"{name}more/execute") == []
+
+
+async def test_a_new_name_replaces_the_old_one(node: Node) -> None:
+    service = {"Service": "web"}
+    made = await ask(node, "POST", "/v1/query", Name="old", Service=service)
+    path = f"/v1/query/{made['ID']}"
+    await ask(node, "PUT", path, Name="new", Service=service)
+    assert (await node.wire("GET", "/v1/query/old/execute")).status == 404
+    await ask(node, "POST", "/v1/query", Name="old", Service=service)
+    await ask(node, "DELETE", path)
+    assert (await node.wire("GET", "/v1/query/new/execute")).status == 404
+    assert await found(node, "old/execute") == []
+
+
+async def test_a_template_is_found_by_a_name_only(node: Node) -> None:
+    service = {"Service": "db"}
+    made = await ask(
+        node, "POST", "/v1/query", Name="geo-", Template={"Type": TEMPLATE}, Service=service
+    )
+    for verb in ("execute", "explain"):
+        refused = await node.wire("GET", f"/v1/query/{made['ID']}/{verb}")
+        assert refused.status == 500
+        assert "only be resolved up by name, not by ID" in refused.text
+    assert (await node.wire("GET", f"/v1/query/{made['ID']}")).status == 200
+
+
+async def test_refusals_leave_nothing_in_memory(node: Node) -> None:
+    """An exception that is raised more than once keeps every frame that it went through."""
+
+    def tracebacks() -> int:
+        gc.collect()
+        return sum(isinstance(one, TracebackType) for one in gc.get_objects())
+
+    counts = []
+    for _ in range(2):
+        for _ in range(20):
+            assert (await node.wire("GET", "/v1/query/none/execute")).status == 404
+        counts.append(tracebacks())
+    assert counts[1] - counts[0] < 20

@@ -1,0 +1,512 @@
+"""``/v1/snapshot`` over a replica in this process: answers, headers, refusals, and who gives up when."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import threading
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvnode.backup.archive import open_container
+from kvnode.errors import DiskNearlyFull, LeadershipLost, NoLeader
+from kvnode.http.routes import snapshot
+from kvnode.replica.facade import Consistency, ReadView
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.cluster import RecordBackup
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.catalog import Service
+from tests.backup.archive.archives import ID, archive, key, state
+from tests.conformance.wire import Wire
+from tests.http.conftest import Node, Start
+
+PATH = "/v1/snapshot"
+
+
+def check(data: bytes) -> int:
+    return open_container(io.BytesIO(data), io.BytesIO(), 1 << 30, lambda _size: None).meta.index
+
+
+async def until(condition: Any, seconds: float = 5.0) -> None:
+    async with asyncio.timeout(seconds):
+        while not condition():  # noqa: ASYNC110  # there is no event to wait for
+            await asyncio.sleep(0.005)
+
+
+async def test_save_answers_as_consul_does(node: Node) -> None:
+    await node.wire("PUT", "/v1/kv/a", b"1")
+    index = node.replica.store.applied_index
+    answer = await node.wire("GET", PATH)
+    assert answer.status == 200
+    assert answer.headers["content-type"] == "application/x-gzip"
+    assert answer.headers["transfer-encoding"] == "chunked"
+    assert answer.headers["x-consul-knownleader"] == "true"
+    assert answer.headers["x-consul-lastcontact"] == "0"
+    assert answer.index == check(answer.body) == index
+    assert node.replica.reads[-1] is Consistency.DEFAULT
+
+
+async def test_restore_replaces_everything_and_answers_nothing(node: Node) -> None:
+    await node.wire("PUT", "/v1/kv/old", b"1")
+    answer = await node.wire("PUT", PATH, archive())
+    assert (answer.status, answer.body) == (200, b"")
+    assert not any(name.startswith("x-consul-index") for name in answer.headers)
+    assert int(answer.headers["x-kvnode-index"]) == node.replica.store.applied_index
+    assert (await node.wire("GET", "/v1/kv/old")).status == 404
+    lock = await node.wire("GET", "/v1/kv/lock")
+    assert (lock.json[0]["Session"], lock.json[0]["LockIndex"]) == (ID, 1)
+
+
+async def test_nodes_without_an_agent_come_back_with_what_is_on_them(node: Node) -> None:
+    """Whatever is registered by then stays as it is."""
+
+    async def register(**more: Any) -> None:
+        body = {"Node": "db-1", "Address": "10.0.0.7", "NodeMeta": {"a": "b"}} | more
+        answer = await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
+        assert answer.json is True
+
+    async def registered() -> Any:
+        checks = (await node.wire("GET", "/v1/health/node/db-1")).json
+        found = (await node.wire("GET", "/v1/catalog/node/db-1")).json
+        for item in (found["Node"], *found["Services"].values(), *checks):
+            del item["CreateIndex"], item["ModifyIndex"]
+        return found, checks
+
+    address = {"lan": {"Address": "h", "Port": 1}}
+    service = {"ID": "pg-1", "Service": "pg", "Tags": ["x"], "Port": 5432}
+    looks = {"HTTP": "http://h/", "Interval": "5s", "Header": {"X": ["1"]}, "TCP": "h:1"}
+    looks |= {"DisableRedirects": True, "TLSServerName": "n", "TCPUseTLS": True}
+    check = {"CheckID": "c", "Name": "c", "ServiceID": "pg-1", "Definition": looks}
+    await register(Service=service | {"TaggedAddresses": address}, Check=check)
+    await register(Check={"CheckID": "n", "Name": "n", "Status": "passing"})
+    before = await registered()
+    archive = (await node.wire("GET", PATH)).body
+    await node.wire("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
+    assert (await node.wire("PUT", PATH, archive)).status == 200
+    assert await registered() == before
+    assert list((await node.wire("GET", "/v1/catalog/services")).json) == ["consul", "pg"]
+    await register(Service=service | {"Port": 1}, Check={"CheckID": "n", "Name": "new"})
+    changed = await registered()
+    assert (await node.wire("PUT", PATH, archive)).status == 200
+    assert await registered() == changed
+
+
+async def test_a_restore_once_leaves_a_key_that_says_so(node: Node) -> None:
+    """At the same index: a client that got no answer can see whether it took place."""
+    done = await node.wire("PUT", PATH + "?once=night.snap", archive())
+    assert done.status == 200
+    mark = (await node.wire("GET", "/v1/kv/kvnode/restored?raw")).body
+    assert mark == b"night.snap"
+    refused = await node.wire("PUT", PATH + "?once=other.snap", archive())
+    assert (refused.status, refused.text.partition(";")[0]) == (
+        409,
+        "the cluster holds 5 keys already",
+    )
+    assert (await node.wire("GET", "/v1/kv/lock")).status == 200
+    assert node.replica.store.staging() is None
+
+
+async def test_a_restore_once_replaces_nothing_that_was_written_meanwhile(node: Node) -> None:
+    write = node.replica.write
+
+    def intrude(command: Any, done: Any) -> None:
+        if isinstance(command, RestorePiece) and command.number == 1:
+            write(KvSet(b"new", b"1"), lambda _result, _error: None)
+        write(command, done)
+
+    node.replica.write = intrude  # type: ignore[method-assign]
+    assert (await node.wire("PUT", PATH + "?once=a", archive())).status == 409
+    assert (await node.wire("GET", "/v1/kv/new")).status == 200
+
+
+async def test_who_registers_meanwhile_keeps_what_is_registered(node: Node) -> None:
+    body = {"Node": "db-1", "Address": "10.0.0.7", "Service": {"Service": "pg", "Port": 1}}
+    await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
+    archive = (await node.wire("GET", PATH)).body
+    await node.wire("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
+    write = node.replica.write
+
+    def others_are_quicker(command: Any, done: Any) -> None:
+        if isinstance(command, Txn) and isinstance(command.ops[0].record.one, Service):
+            write(Register("db-1", service=Service("db-1", "pg", "pg", port=2)), lambda *_: None)
+        write(command, done)
+
+    node.replica.write = others_are_quicker  # type: ignore[method-assign]
+    assert (await node.wire("PUT", PATH, archive)).status == 200
+    found = (await node.wire("GET", "/v1/catalog/service/pg")).json
+    assert [instance["ServicePort"] for instance in found] == [2]
+
+
+async def test_prepared_queries_come_back(node: Node) -> None:
+    """Those that there are stay as they are, and so does a name that is in use."""
+
+    async def create(name: str, service: str) -> str:
+        body = json.dumps({"Name": name, "Service": {"Service": service}, "DNS": {"TTL": "9s"}})
+        created: str = (await node.wire("POST", "/v1/query", body)).json["ID"]
+        return created
+
+    async def listed() -> Any:
+        found = (await node.wire("GET", "/v1/query")).json
+        for query in found:
+            del query["CreateIndex"], query["ModifyIndex"]
+        return sorted(found, key=lambda query: query["Name"])
+
+    one, _, three = [await create(name, "old") for name in ("One", "two", "three")]
+    before = await listed()
+    archive = (await node.wire("GET", PATH)).body
+    for query_id in (one, three):
+        await node.wire("DELETE", f"/v1/query/{query_id}")
+    await create("THREE", "new")
+    assert (await node.wire("PUT", PATH, archive)).status == 200
+    found = await listed()
+    assert [query["Name"] for query in found] == ["One", "THREE", "two"]
+    assert [query for query in found if query["Name"] != "THREE"] == [
+        query for query in before if query["Name"] != "three"
+    ]
+
+
+async def test_a_query_of_consul_that_cannot_be_here_is_left_out(node: Node) -> None:
+    def query(number: int, **members: Any) -> tuple[int, Any]:
+        named = {
+            b"ID": ID[:-1].encode() + b"%d" % number,
+            b"Name": b"q%d" % number,
+            b"Token": b"secret",
+        }
+        return 7, named | {name.encode(): value for name, value in members.items()}
+
+    service = {b"Service": b"web", b"Tags": None, b"Failover": {b"Datacenters": [b"dc2"]}}
+    sound = query(1, Service=service, Session=b"")
+    content = state([sound, query(2, Service={b"Service": b""}), query(3, Service=b"?")])
+    assert (await node.wire("PUT", PATH, archive(content))).status == 200
+    (found,) = (await node.wire("GET", "/v1/query")).json
+    assert (found["Name"], found["Token"]) == ("q1", "")
+
+
+async def test_the_index_of_every_read_is_that_of_the_restore_at_least(node: Node) -> None:
+    await node.wire("PUT", PATH, archive())
+    index = node.replica.store.applied_index
+    for path in ("lock", "nothing", "?recurse", "?keys", "a/?recurse", "a/?keys", "lock?raw"):
+        assert (await node.wire("GET", f"/v1/kv/{path}")).index == index, path
+    assert (await node.wire("GET", "/v1/session/list")).index == index
+
+
+async def test_keys_of_another_history_get_an_index_that_no_key_had(node: Node) -> None:
+    """So that nobody's ``?cas`` from before the restore matches."""
+    await node.wire("PUT", "/v1/kv/a", b"1")
+    before = node.replica.store.applied_index
+    foreign = key(b"a", CreateIndex=10**8, ModifyIndex=10**9)
+    answer = await node.wire("PUT", PATH, archive(state([foreign])))
+    found = (await node.wire("GET", "/v1/kv/a")).json[0]
+    assert (
+        before
+        < found["CreateIndex"]
+        == found["ModifyIndex"]
+        < int(answer.headers["x-kvnode-index"])
+    )
+
+
+async def test_a_restore_wakes_everybody(node: Node) -> None:
+    for name in ("a/b", "lock", "x"):
+        await node.wire("PUT", f"/v1/kv/{name}", b"before")
+    index = node.replica.store.kv_index()
+    paths = ["a/b", "x", "nothing", "a/?recurse", "?keys"]
+    parked = []
+    for path in paths:
+        join = "&" if "?" in path else "?"
+        reader, writer = await node.connect()
+        target = f"/v1/kv/{path}{join}index={index}&wait=60s"
+        writer.write(f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        parked.append(reader)
+    await until(lambda: node.server.gate.parked == len(paths))
+    await node.wire("PUT", PATH, archive())
+    for reader in parked:
+        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 5)
+        found = int(head.lower().split(b"x-consul-index: ")[1].split(b"\r\n")[0])
+        assert found == node.replica.store.applied_index > index
+
+
+async def test_without_a_leader_it_fails_at_once(node: Node) -> None:
+    """Other routes hold for seven seconds."""
+    node.replica.state = node.replica.state._replace(leader_id=None)
+    node.replica.stale_view = ReadView(False, 11_385)
+    for method, query in (("GET", ""), ("GET", "?consistent"), ("PUT", ""), ("PUT", "?stale")):
+        answer = await node.wire(method, PATH + query, archive() if method == "PUT" else b"")
+        assert (answer.status, answer.text) == (500, "No cluster leader")
+    answer = await node.wire("GET", PATH + "?stale")
+    assert (answer.status, answer.headers["x-consul-knownleader"]) == (200, "false")
+    assert answer.headers["x-consul-lastcontact"] == "11385"
+    check(answer.body)
+    assert node.replica.commands == []
+
+
+async def test_bad_parameters_are_refused(node: Node) -> None:
+    assert (await node.wire("GET", PATH + "?dc=elsewhere")).text == "No path to datacenter"
+    assert (await node.wire("PUT", PATH + "?stale&consistent", archive())).status == 400
+    answer = await node.wire("POST", PATH, archive())
+    assert (answer.status, answer.headers["allow"]) == (405, "OPTIONS,GET,PUT")
+    assert node.replica.commands == []
+
+
+async def test_what_is_no_archive_changes_nothing(node: Node) -> None:
+    await node.wire("PUT", "/v1/kv/kept", b"1")
+    count = len(node.replica.commands)
+    for body, reason in (
+        (b"", "failed to decompress snapshot: EOF"),
+        (b"hello, world", "failed to decompress snapshot: gzip: invalid header"),
+        (archive()[:8], "failed to decompress snapshot: unexpected EOF"),
+        (archive(state([key(b"a"), key(b"a")])), "the key b'a' is there twice"),
+    ):
+        answer = await node.wire("PUT", PATH, body)
+        assert (answer.status, answer.text) == (500, reason)
+    assert len(node.replica.commands) == count
+    assert (await node.wire("GET", "/v1/kv/kept")).status == 200
+
+
+async def test_an_archive_that_unpacks_to_too_much_is_refused(start: Start) -> None:
+    node = await start(upload_bytes_max=100_000)
+    zeros = archive(state([key(b"a", bytes(2_000_000))]))
+    assert len(zeros) < 100_000
+    answer = await node.wire("PUT", PATH, zeros)
+    assert answer.status == 500
+    assert "at most 1600000 are unpacked" in answer.text
+    assert node.replica.commands == []
+
+
+async def test_no_room_is_said_before_anything_is_staged(start: Start, tmp_path: Any) -> None:
+    node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
+    assert "no room" in (await node.wire("PUT", PATH, archive())).text
+    assert node.replica.commands == []
+
+
+async def test_save_needs_no_free_space(start: Start, tmp_path: Any) -> None:
+    node = await start(spool_dir=str(tmp_path / "spool"), spool_reserve_bytes=1 << 60)
+    await node.wire("PUT", "/v1/kv/a", b"1")
+    check((await node.wire("GET", PATH)).body)
+    assert not (tmp_path / "spool").exists()
+
+
+async def stalled_save(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Start to save more than the sockets can buffer, and read only the response headers."""
+    for number in range(40):
+        await node.wire("PUT", f"/v1/kv/{number}", Random(number).randbytes(400_000))
+    reader, writer = await node.connect()
+    writer.write(f"GET {PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+    assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
+    return reader, writer
+
+
+async def test_restore_during_the_transfer_of_a_save_closes_the_connection(node: Node) -> None:
+    reader, _ = await stalled_save(node)
+    assert (await node.wire("PUT", PATH, archive())).status == 200
+    with suppress(ConnectionError):
+        assert not (await reader.read()).endswith(b"\r\n0\r\n\r\n")
+
+
+async def test_save_holds_its_slot_until_the_client_disconnects(start: Start) -> None:
+    node = await start(uploads_max=1)
+    _, writer = await stalled_save(node)
+    assert "1 snapshots are being saved" in (await node.wire("GET", PATH)).text
+    writer.transport.abort()
+    await until(lambda: node.server.gate.requests == 0)
+    assert not any(isinstance(command, RecordBackup) for command in node.replica.commands)
+    await node.wire("DELETE", "/v1/kv/?recurse")
+    check((await node.wire("GET", PATH)).body)
+
+
+class Flaky:
+    """A replica whose answers get lost now and then, after it did as it was told."""
+
+    def __init__(self, node: Node, every: int) -> None:
+        self._write = node.replica.write
+        self._every = every
+        self.count = 0
+        node.replica.write = self.write  # type: ignore[method-assign]
+
+    def write(self, command: Any, done: Any) -> None:
+        self.count += 1
+        lost = self.count % self._every == 0
+
+        def answer(result: Any, error: Any) -> None:
+            if lost:
+                done(None, LeadershipLost("leadership lost while committing log"))
+            else:
+                done(result, error)
+
+        self._write(command, answer)
+
+
+@pytest.mark.slow
+async def test_a_leader_that_is_lost_on_the_way_is_asked_again(node: Node) -> None:
+    """Each step may be repeated: none is done twice."""
+    flaky = Flaky(node, 2)
+    content = state([key(b"%03d" % number, bytes(30_000)) for number in range(100)])
+    answer = await node.wire("PUT", PATH, archive(content))
+    assert answer.status == 200
+    assert flaky.count > 8
+    assert node.replica.store.count() == 100
+    assert node.replica.store.staging() is None
+
+
+async def test_a_check_comes_after_its_service(node: Node) -> None:
+    """Also when the service is registered at the second attempt only."""
+    write, refused = node.replica.write, []
+
+    def refuse_once(command: Any, done: Any) -> None:
+        record = command.ops[0].record if isinstance(command, Txn) else None
+        if record is not None and isinstance(record.one, Service) and not refused:
+            refused.append(command)
+            done(None, NoLeader("No cluster leader"))
+        else:
+            write(command, done)
+
+    node.replica.write = refuse_once  # type: ignore[method-assign]
+    head = {b"Node": b"db-1", b"Address": b"10.0.0.7"}
+    service = {b"ID": b"pg-1", b"Service": b"pg"}
+    check = {b"CheckID": b"c", b"ServiceID": b"pg-1"}
+    content = state([(0, head), (0, head | {b"Service": service}), (0, head | {b"Check": check})])
+    assert (await node.wire("PUT", PATH, archive(content))).status == 200
+    assert refused
+    assert len((await node.wire("GET", "/v1/health/checks/pg")).json) == 1
+
+
+async def test_a_restore_that_cannot_go_on_is_given_up(node: Node) -> None:
+    node.replica.write_error = DiskNearlyFull("the volume is nearly full")
+    answer = await node.wire("PUT", PATH, archive())
+    assert answer.status == 500
+    assert "nearly full" in answer.text
+    kinds = [type(command) for command in node.replica.commands]
+    assert kinds == [RestorePiece, RestoreDrop]
+
+
+async def test_a_newer_restore_wins_and_the_older_one_is_told(node: Node) -> None:
+    write = node.replica.write
+
+    def intrude(command: Any, done: Any) -> None:
+        if isinstance(command, RestoreFinish):
+            write(RestorePiece(ID, 0, b"x"), lambda _result, _error: None)
+        write(command, done)
+
+    node.replica.write = intrude  # type: ignore[method-assign]
+    await node.wire("PUT", "/v1/kv/kept", b"1")
+    answer = await node.wire("PUT", PATH, archive())
+    assert answer.status == 500
+    assert "another restore" in answer.text
+    assert (await node.wire("GET", "/v1/kv/kept")).status == 200
+
+
+def hold_from_first_write(node: Node) -> None:
+    write = node.replica.write
+
+    def holding(command: Any, done: Any) -> None:
+        if not node.replica.commands:
+            node.replica.held = []
+        write(command, done)
+
+    node.replica.write = holding  # type: ignore[method-assign]
+
+
+@pytest.mark.usefixtures("hurried")
+async def test_a_client_that_hangs_up_gives_its_restore_up(node: Node) -> None:
+    hold_from_first_write(node)
+    _, writer = await node.connect()
+    data = archive()
+    writer.write(
+        b"PUT %b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % (PATH.encode(), len(data))
+    )
+    writer.write(data)
+    await until(lambda: node.replica.commands)
+    writer.close()
+    await until(lambda: isinstance(node.replica.commands[-1], RestoreDrop))
+    await until(lambda: node.server.gate.requests == 0)
+    node.replica.release()
+    await until(lambda: node.replica.store.staging() is None)
+
+
+async def test_one_restore_at_a_time(node: Node) -> None:
+    hold_from_first_write(node)
+    first = asyncio.create_task(put(node))
+    await until(lambda: node.replica.commands)
+    refused = await node.wire("PUT", PATH, archive())
+    assert (refused.status, refused.headers["retry-after"]) == (500, "1")
+    node.replica.release()
+    assert (await first).status == 200
+    assert (await node.wire("PUT", PATH, archive())).status == 200
+
+
+async def test_few_saves_at_a_time(start: Start) -> None:
+    node = await start(uploads_max=2)
+    node.replica.held = []
+    saves = [asyncio.create_task(get(node)) for _ in range(2)]
+    await until(lambda: len(node.replica.reads) == 2)
+    assert (await node.wire("GET", PATH)).headers["retry-after"] == "1"
+    node.replica.release()
+    assert [(await save).status for save in saves] == [200, 200]
+    assert (await node.wire("GET", PATH)).status == 200
+
+
+async def test_a_save_that_a_restore_overtakes_says_so(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What it reads from is gone; half of it must not pass for the whole."""
+    begun, go_on = threading.Event(), threading.Event()
+    genuine = snapshot.state_chunks
+
+    def slow(*args: Any) -> Any:
+        begun.set()
+        go_on.wait(10)
+        yield from genuine(*args)
+
+    monkeypatch.setattr(snapshot, "state_chunks", slow)
+    saving = asyncio.create_task(get(node))
+    await asyncio.to_thread(begun.wait, 10)
+    assert (await node.wire("PUT", PATH, archive())).status == 200
+    go_on.set()
+    answer = await saving
+    assert (answer.status, answer.headers["retry-after"]) == (500, "1")
+    assert "replaced" in answer.text
+
+
+async def put(node: Node) -> Any:
+    wire = Wire("127.0.0.1", node.server.port)
+    try:
+        return await wire("PUT", PATH, archive())
+    finally:
+        await wire.close()
+
+
+async def get(node: Node) -> Any:
+    wire = Wire("127.0.0.1", node.server.port)
+    try:
+        return await wire("GET", PATH)
+    finally:
+        await wire.close()
+
+
+async def test_errors_of_a_read_are_told(node: Node) -> None:
+    node.replica.read_error = NoLeader("No cluster leader")
+    answer = await node.wire("GET", PATH)
+    assert (answer.status, answer.text) == (500, "No cluster leader")
+
+
+async def test_spools_are_closed_outside_the_loop(start: Start, monkeypatch) -> None:
+    """To free a gigabyte takes the system half a second."""
+    closed_in = []
+
+    class Spool(io.BytesIO):
+        def close(self) -> None:
+            if not self.closed:
+                closed_in.append(threading.current_thread())
+            super().close()
+
+    monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: Spool())
+    node = await start()
+    saved = await node.wire("GET", PATH)
+    assert (await node.wire("PUT", PATH, saved.body)).status == 200
+    assert len(closed_in) == 2
+    assert threading.current_thread() not in closed_in

@@ -1,0 +1,102 @@
+"""Limits for each single client: others are not touched, and probes never."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.conformance.wire import read_answer
+from tests.http.conftest import Start
+from tests.http.server.test_fast_path import request, talk, until, until_closed
+
+
+@pytest.fixture(params=[True, False], ids=["fast", "aiohttp"])
+def fast_path(request: pytest.FixtureRequest) -> bool:
+    return bool(request.param)
+
+
+async def test_a_client_with_too_many_connections_hears_so(start: Start, fast_path: bool) -> None:
+    """Text and status are Consul's; a connection that ends makes room, in both shells."""
+    node = await start(client_connections_max=2, fast_path=fast_path)
+    kept = [await node.connect() for _ in range(2)]
+    for _, writer in kept:
+        writer.write(request("GET", "/v1/kv/a") + request("GET", "/v1/status/leader"))
+    for reader, _ in kept:
+        assert [(await read_answer(reader)).status for _ in range(2)] == [404, 200]
+    for path in ("/v1/kv/a", "/pods"):
+        reader, writer = await node.connect()
+        writer.write(request("GET", path))
+        answer = await read_answer(reader)
+        assert answer.status == 429
+        assert "Your IP is issuing too many concurrent connections" in answer.text
+        assert await until_closed(reader) == b""
+        writer.close()
+    assert (await talk(node, request("GET", "/health/live")))[0].status == 200
+    assert node.server.recorder.exceeded["connections"] == 3
+    for _, writer in kept:
+        writer.close()
+    await until(lambda: node.server.gate.connections == 0)
+    assert (await talk(node, request("GET", "/v1/kv/a")))[0].status == 404
+
+
+async def test_a_client_with_too_many_requests_hears_so(start: Start, fast_path: bool) -> None:
+    """Ten seconds' worth at once, as in Consul; reads and writes count apart."""
+    node = await start(
+        client_requests_mode="enforcing",
+        client_writes_per_s=0.3,
+        client_reads_per_s=0.1,
+        fast_path=fast_path,
+    )
+    reader, writer = await node.connect()
+    writer.write(request("PUT", "/v1/kv/a", b"1") * 4 + request("GET", "/kv/a") * 2)
+    answers = [await read_answer(reader) for _ in range(4)]
+    assert [answer.status for answer in answers] == [200, 200, 200, 429]
+    assert answers[-1].text == "rate limit exceeded, try again later or against a different server"
+    assert answers[-1].headers["retry-after"] == "1"
+    if not fast_path:  # the body was not read, so the connection has ended
+        reader, writer = await node.connect()
+        writer.write(request("GET", "/kv/a") * 2)
+    assert [(await read_answer(reader)).status for _ in range(2)] == [200, 429]
+    assert len(node.replica.commands) == 3, "a refused write has no effect"
+    for path in ("/health/live", "/health", "/metrics", "/v1/status/leader"):
+        writer.write(request("GET", path))
+        assert (await read_answer(reader)).status == 200, "probes have no limit"
+    assert node.server.recorder.exceeded == {"connections": 0, "read": 1, "write": 1}
+    writer.close()
+
+
+async def test_an_allowance_grows_again(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = await start(client_requests_mode="enforcing", client_reads_per_s=1.0)
+    loop = asyncio.get_running_loop()
+    asked = request("GET", "/kv/a")
+    assert [a.status for a in await talk(node, asked * 11, 11)] == [404] * 10 + [429]
+    limits = node.server.clients
+    assert limits is not None
+    monkeypatch.setattr(limits, "_time", lambda: loop.time() + 3)
+    assert [a.status for a in await talk(node, asked * 4, 4)] == [404] * 3 + [429]
+
+
+async def test_a_permissive_limit_only_counts(start: Start) -> None:
+    node = await start(client_requests_mode="permissive", client_reads_per_s=0.1)
+    assert [a.status for a in await talk(node, request("GET", "/kv/a") * 3, 3)] == [404] * 3
+    assert node.server.recorder.exceeded["read"] == 2
+
+
+async def test_each_token_has_a_limit_of_its_own(start: Start, fast_path: bool) -> None:
+    """Clients behind one proxy share an address; who invents tokens shares that address, too."""
+    node = await start(
+        acl_enabled=True,
+        acl_initial_management=MANAGEMENT,
+        client_requests_mode="enforcing",
+        client_reads_per_s=0.2,
+        fast_path=fast_path,
+    )
+    ruled = Ruled(node)
+    other = (await ruled.token(""))["SecretID"]
+    for secret in (MANAGEMENT, other):
+        answers = [await ruled.ask("GET", "/v1/kv/a", secret=secret) for _ in range(3)]
+        assert [answer.status for answer in answers] == [404, 404, 429]
+    answers = [await ruled.ask("GET", "/v1/kv/a", secret=f"made-up-{n}") for n in range(3)]
+    assert [answer.status for answer in answers] == [403, 403, 429]

@@ -1,0 +1,130 @@
+"""A node that is told to stop stays while the others are no majority without it, and never for nothing."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.raft.types import NodeId
+from kvnode.replica.membership.quorum_check import missing_voters
+from tests.replica.harness import Cluster, Machine
+from tests.replica.membership.test_departure import stop
+
+
+def nodes(letters: str) -> frozenset[NodeId]:
+    return frozenset(map(NodeId, letters))
+
+
+@pytest.mark.parametrize(
+    ("voters", "healthy", "stopping", "staying", "waits_for"),
+    [
+        ("b", "b", "b", "", ""),  # alone
+        ("ab", "ab", "b", "a", ""),  # of two, each is always needed
+        ("abc", "abc", "b", "ac", ""),
+        ("abc", "bc", "b", "c", "a"),  # a is down
+        ("abc", "bc", "b", "ac", "a"),  # a is there, and has not caught up
+        ("abc", "", "b", "ac", "ac"),  # no leader to ask
+        ("abc", "abc", "abc", "", ""),  # all stop
+        ("abc", "bc", "bc", "", ""),  # all that are left stop
+        ("abc", "abc", "bc", "a", ""),  # b goes before c …
+        ("abc", "abc", "ab", "c", "a"),  # … and after a
+        ("abcde", "abcde", "ab", "cde", ""),
+        ("abcde", "abcd", "ab", "cd", "ae"),
+        ("acd", "acd", "b", "acd", ""),  # a learner
+    ],
+)
+def test_whom_a_stopping_node_waits_for(
+    voters: str, healthy: str, stopping: str, staying: str, waits_for: str
+) -> None:
+    found = missing_voters(NodeId("b"), *map(nodes, (voters, healthy, stopping, staying)))
+    assert found == nodes(waits_for)
+
+
+def led(count: int, leader: int = 0, **settings: float) -> Cluster:
+    cluster = Cluster(count, **{"majority_wait_s": 30.0, **settings}).found()
+    cluster.led_by(leader)
+    cluster.run(1.0)
+    return cluster
+
+
+def writes(machine: Machine) -> bool:
+    answers = machine.write(b"k")
+    machine.cluster.until(lambda: answers.calls, 12.0)
+    return answers.error is None
+
+
+@pytest.mark.parametrize("leader", [0, 2])
+def test_it_stays_until_the_third_is_back(leader: int) -> None:
+    """It votes and serves, and is not ready; a leader hands over at once, since its pod is in no Service."""
+    cluster = led(3, leader)
+    staying, dead, going = cluster.machines
+    dead.kill()
+    cluster.run(1.0)
+    ended = stop(going)
+    cluster.run(10.0)
+    assert not ended
+    assert writes(staying)
+    assert writes(going)
+    assert cluster.leader() is staying
+    status = going.replica.status()
+    assert status.state == "stopping"
+    assert "first waits for n1 to be up" in status.reason
+    assert [event["lacks"] for event in going.events("majority_awaited")] == ["n1"]
+    dead.start()
+    cluster.until(lambda: ended, 10.0)
+    assert going.events("majority_reached")
+    assert writes(staying)
+
+
+def test_it_does_not_wait_for_ever() -> None:
+    cluster = led(3, majority_wait_s=5.0)
+    cluster.machines[1].kill()
+    cluster.run(1.0)
+    began = cluster.world.now
+    ended = stop(cluster.machines[2])
+    cluster.until(lambda: ended, 20.0)
+    assert cluster.world.now - began < 5.0 + 4.0
+    assert cluster.machines[2].events("majority_not_reached")
+
+
+@pytest.mark.parametrize("dead", [0, 1])
+@pytest.mark.parametrize("count", [1, 2, 3, 5])
+def test_all_that_stop_together_do_not_wait_for_each_other(count: int, dead: int) -> None:
+    """``helm uninstall``, 0 replicas, Ctrl-C of ``kvnode dev``; some a second later than others."""
+    if dead == count:
+        return
+    cluster = led(count)
+    left = cluster.machines[: count - dead]
+    for machine in cluster.machines[count - dead :]:
+        machine.kill()
+    cluster.run(1.0)
+    ended = stop(*left[1:])
+    cluster.run(1.0)
+    ended += stop(left[0])
+    began = cluster.world.now
+    cluster.until(lambda: all(machine.replica.stopped for machine in left), 8.0)
+    assert cluster.world.now - began < 5.0
+    assert not [event for machine in left for event in machine.events("majority_not_reached")]
+
+
+def test_two_that_stop_at_once_go_one_after_the_other() -> None:
+    """``kubectl delete pod kv-1 kv-2``: they come back, and the third is served all the time."""
+    cluster = led(3)
+    staying, *going = cluster.machines
+    ended = stop(*going)
+    cluster.until(lambda: ended, 5.0)
+    cluster.run(5.0)
+    assert ended == ["n1"]
+    assert writes(staying)
+    going[0].start()
+    cluster.until(lambda: going[1].replica.stopped, 10.0)
+    assert writes(staying)
+
+
+def test_nobody_waits_after_sigint_or_where_it_is_switched_off() -> None:
+    for patient, wait_s in ((False, 30.0), (True, 0.0)):
+        cluster = led(3, majority_wait_s=wait_s)
+        cluster.machines[1].kill()
+        cluster.run(1.0)
+        ended: list[int] = []
+        cluster.machines[2].replica.stop(lambda ended=ended: ended.append(1), patient=patient)  # type: ignore[misc]
+        cluster.until(lambda ended=ended: ended, 5.0)  # type: ignore[misc]

@@ -1,0 +1,424 @@
+"""Others' writes go on while the deletion of a large tree is prepared, and it takes effect as a whole."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.errors import KvnodeError, Timeout
+from kvnode.replica.requests import large_deletions
+from kvnode.store import store as store_module
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import Node, Service
+from kvnode.store.encoding.records import RELEASE
+from kvnode.store.precompute import PreparedCommand, PreparedTree
+from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.state.test_applier import alike
+from tests.store.reads import list_keys
+from tests.store.test_precompute import noting
+
+KEYS = 50
+SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
+
+
+def filled(*, level: int = 0, **settings: int) -> tuple[Cluster, Machine]:
+    """``level``: what all nodes understand."""
+    settings = {"prepared_keys_min": 10, "apply_steps_max": 5, **settings}
+    cluster = Cluster(3, **settings)
+    for machine in cluster.machines:
+        machine.level = level
+    leader = cluster.found().led_by(0)
+    done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
+    cluster.until(lambda: all(answers.calls for answers in done))
+    alike(cluster)
+    return cluster, leader
+
+
+@pytest.fixture
+def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """For each deletion that was prepared, whether all of it was ready in time."""
+    found: list[bool] = []
+    real = PreparedTree._fits
+    monkeypatch.setattr(
+        PreparedTree, "_fits", lambda tree, batch: bool(found.append(True)) or real(tree, batch)
+    )
+    return found
+
+
+def begin(cluster: Cluster, leader: Machine, asked: Machine | None = None) -> Answers:
+    """Up to where the leader's worker completes what was prepared."""
+    leader.worker.queue.hold = True
+    answers = (asked or leader).ask(KvDeleteTree(b"big/"))
+    cluster.until(lambda: leader.replica.store.prepared and len(leader.worker.queue))
+    return answers
+
+
+def release(leader: Machine) -> None:
+    leader.worker.queue.hold = False
+    leader.worker.queue.release()
+
+
+@pytest.mark.parametrize("asked", [0, 1])
+def test_others_write_while_a_deletion_is_prepared(used: list[bool], asked: int) -> None:
+    cluster, leader = filled()
+    answers = begin(cluster, leader, cluster.machines[asked])
+    others = [machine.write(b"big/new") for machine in cluster.machines]
+    others += [leader.write(b"other"), leader.ask(KvDeleteTree(b"big/12"))]
+    cluster.until(lambda: all(other.calls for other in others))
+    assert answers.calls == 0
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    assert answers.value.value is True
+    assert used == [True]
+    assert list_keys(leader.replica.store) == [b"other"]
+    alike(cluster)
+
+
+@pytest.mark.parametrize("asked", [0, 1])
+@pytest.mark.parametrize("value_bytes", [1, 10_000])
+def test_others_write_while_a_transaction_replaces_a_tree(
+    used: list[bool], asked: int, value_bytes: int
+) -> None:
+    """However long it is: long writes take another way to the leader."""
+    cluster, leader = filled(level=1)
+    machine = cluster.machines[asked]
+    ops = (TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.SET, b"big/7", bytes(value_bytes)))
+    leader.worker.queue.hold = True
+    answers = machine.ask(Txn(ops, 0))
+    others = [machine.ask(KvSet(b"big/8", bytes(value_bytes))), leader.write(b"other")]
+    cluster.until(lambda: all(other.calls for other in others), 1.0)
+    assert answers.calls == 0
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    assert answers.value.value.errors == ()
+    alike(cluster)
+    assert used == [True] * 3
+    assert list_keys(leader.replica.store) == [b"big/7", b"other"]
+
+
+@pytest.mark.parametrize("move", [False, True])
+def test_others_write_while_a_tree_is_copied(monkeypatch: pytest.MonkeyPatch, move: bool) -> None:
+    used = noting(monkeypatch, PreparedCommand)
+    cluster, leader = filled(level=1)
+    leader.worker.queue.hold = True
+    copy = KvCopy(b"big/", b"new/", True, move, False, None, KEYS, 1 << 20, 100)
+    answers, other = cluster.machines[1].ask(copy), cluster.machines[1].write(b"other")
+    cluster.until(lambda: other.calls and leader.replica.store.prepared, 1.0)
+    assert answers.calls == 0
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    alike(cluster)
+    assert (answers.value.value, used) == (KEYS, [True] * 3)
+    assert leader.replica.store.count() == 1 + (KEYS if move else 2 * KEYS)
+
+
+@pytest.mark.parametrize("end", [SessionDestroy(SESSION), Deregister("n1")])
+def test_every_node_prepares_the_end_of_a_session_or_of_a_node(
+    monkeypatch: pytest.MonkeyPatch, end: Command
+) -> None:
+    used = noting(monkeypatch, PreparedCommand)
+    cluster, leader = filled(level=1)
+    node = Register("n1", Node("", "n1", "10.0.0.1"))
+    services = [Register("n1", service=Service("n1", f"s{number}", "web")) for number in range(9)]
+    session = SessionCreate(SESSION, "", "n1", 0, RELEASE, "", 0, (), ())
+    locks = [KvLock(b"big/%d" % number, b"", SESSION) for number in range(KEYS)]
+    done = [leader.ask(command) for command in (node, *services, session, *locks)]
+    cluster.until(lambda: all(answers.calls for answers in done))
+    cluster.run(1.0)
+    answers = leader.ask(end)
+    cluster.until(lambda: leader.replica.store.prepared)
+    other = leader.write(b"other")
+    cluster.until(lambda: answers.calls and other.calls)
+    alike(cluster)
+    assert used == [True] * 3
+    assert list(leader.replica.store.sessions()) == []
+
+
+def test_a_busy_log_does_not_pass_the_chosen_place(used: list[bool]) -> None:
+    """The deletion is proposed there, and what is not ready is done in its place."""
+    cluster, leader = filled()
+    answers = begin(cluster, leader)
+    others = []
+    while leader.replica.store.prepared and not leader.replica.store.prepared.is_due:
+        others.append(leader.write(b"other/%d" % len(others)))
+        cluster.run(0.0005)
+        assert len(others) < 1000
+    release(leader)
+    cluster.until(lambda: answers.calls and all(other.calls for other in others))
+    assert used == [True]
+    assert leader.replica.store.count() == len(others)
+    alike(cluster)
+
+
+def test_others_may_begin_to_write_after_a_quiet_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They do not come to the chosen place before all is ready: there they would have to wait."""
+    monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.1)
+    cluster, leader = filled()
+    cluster.run(2.0)
+    answers = begin(cluster, leader)
+    others = [leader.write(b"other/%d" % number) for number in range(200)]
+    cluster.until(lambda: all(other.calls for other in others))
+    assert answers.calls == 0
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    alike(cluster)
+
+
+def test_what_a_deletion_leaves_in_memory_is_freed_after_the_answer() -> None:
+    cluster, leader = filled()
+    answers = begin(cluster, leader)
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    cluster.until(lambda: not any(m.replica.store.leftovers for m in cluster.machines))
+
+
+def test_a_leader_that_loses_its_office_gives_them_back() -> None:
+    cluster, leader = filled()
+    forwarded = begin(cluster, leader, cluster.machines[2])
+    own = leader.ask(KvDeleteTree(b"big/"))
+    cluster.run(0.01)
+    lost: list[KvnodeError | None] = []
+    leader.replica.transfer_leadership(None, lambda _value, error: lost.append(error))
+    cluster.until(lambda: forwarded.calls and own.calls and lost)
+    assert (forwarded.error, own.error, lost) == (None, None, [None])
+    release(leader)
+    cluster.until(lambda: leader.replica.store.prepared is None)
+    alike(cluster)
+
+
+def test_several_are_prepared_one_after_the_other(used: list[bool]) -> None:
+    cluster, leader = filled()
+    asked = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2", b"big/")]
+    cluster.until(lambda: all(answers.calls for answers in asked))
+    assert used == [True, True, True]
+    assert leader.replica.store.count() == 0
+    alike(cluster)
+
+
+def test_a_deletion_that_cannot_be_prepared_is_proposed_all_the_same(
+    monkeypatch: pytest.MonkeyPatch, used: list[bool]
+) -> None:
+    """Something large changes meanwhile: what was prepared is given up, and nothing is filled up."""
+    cluster, leader = filled()
+    answers = begin(cluster, leader)
+    last = leader.replica.raft.log.last_index
+    monkeypatch.setattr(store_module, "WRITE_AT_ONCE", 0)
+    leader.write(b"other")
+    cluster.until(lambda: leader.replica.store.prepared is None)
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    assert used == []
+    assert leader.replica.raft.log.last_index < last + 100
+    alike(cluster)
+
+
+def test_empty_entries_do_not_count_as_load(
+    monkeypatch: pytest.MonkeyPatch, used: list[bool]
+) -> None:
+    """Else each deletion would put the place of the next one farther away."""
+    monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.01)
+    monkeypatch.setattr(large_deletions, "_RATE_MIN", 0)
+    cluster, leader = filled()
+    cluster.run(1.0)
+    last = leader.replica.raft.log.last_index
+    for number in range(1, 5):
+        assert cluster.ask(leader, KvDeleteTree(b"big/%d" % number))
+        cluster.run(0.1)
+    assert used == [True] * 4
+    assert leader.replica.raft.log.last_index < last + 4 * (large_deletions.AHEAD_MIN + 10)
+
+
+def test_a_small_tree_among_many_keys_is_prepared_for_a_place_nearby(
+    monkeypatch: pytest.MonkeyPatch, used: list[bool]
+) -> None:
+    """By the number of all keys the place was so far away that it was deleted unprepared."""
+    monkeypatch.setattr(store_module.Store, "count", lambda _store: 1_000_000)
+    cluster, leader = filled(prepared_keys_min=KEYS)
+    done = [leader.write(b"other/%d" % number) for number in range(2 * KEYS)]
+    cluster.until(lambda: all(answers.calls for answers in done))
+    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    assert used == [True]
+
+
+def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
+    monkeypatch: pytest.MonkeyPatch, used: list[bool]
+) -> None:
+    """A busy log and many other keys put the place far away."""
+    monkeypatch.setattr(large_deletions, "_S_PER_KEY", 100)
+    cluster, leader = filled()
+    while leader.replica.deletions._rate < 1:
+        leader.write(b"other")
+        cluster.run(0.01)
+    last = leader.replica.raft.log.last_index
+    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    assert leader.replica.raft.log.last_index < last + 10
+    assert used == []
+    alike(cluster)
+
+
+def test_what_is_ready_is_used_although_others_write_in_every_turn(
+    monkeypatch: pytest.MonkeyPatch, used: list[bool]
+) -> None:
+    """Empty entries come a few at a time, and the last ones before the writes that would pass the place."""
+    monkeypatch.setattr(large_deletions, "FILLED_AT_ONCE", 5)
+    cluster, leader = filled()
+    answers = begin(cluster, leader)
+    others = []
+
+    def write() -> None:
+        others.extend([leader.write(b"other") for _ in range(30)])
+        if len(others) < 150:
+            leader.replica.scheduler.call_soon(write)
+
+    release(leader)
+    write()
+    cluster.until(lambda: answers.calls and all(other.calls for other in others))
+    assert used == [True]
+    alike(cluster)
+
+
+def test_what_a_tick_appends_does_not_pass_the_chosen_place(used: list[bool]) -> None:
+    cluster, leader = filled()
+    answers = begin(cluster, leader)
+    replica = leader.replica
+    prepared = replica.store.prepared
+    assert prepared is not None
+    others = []
+    while prepared.at - replica.raft.log.last_index > 30:
+        others.append(leader.write(b"other"))
+        cluster.until(lambda: others[-1].calls)
+    others += [leader.write(b"other") for _ in range(40)]
+    replica.dispatcher.propose_stragglers()
+    release(leader)
+    cluster.until(lambda: answers.calls and all(other.calls for other in others))
+    assert answers.value.index == prepared.at
+    assert used == [True]
+    alike(cluster)
+
+
+@pytest.mark.parametrize("then", ["is ready", "hangs"])
+def test_the_leader_waits_for_a_follower_that_prepares_slowly(then: str) -> None:
+    """Reads through it would wait from the entry on. It does not wait for long."""
+    cluster, leader = filled(level=1)
+    slow = cluster.machines[2]
+    slow.worker.queue.hold = True
+    answers = leader.ask(KvDeleteTree(b"big/"))
+    cluster.run(0.5)
+    assert leader.replica.store.prepared.is_ready
+    assert not answers.calls
+    written, read = leader.write(b"other"), slow.read()
+    cluster.until(lambda: written.calls and read.calls)
+    assert (written.error, read.error, answers.calls) == (None, None, 0)
+    if then == "is ready":
+        release(slow)
+    cluster.run(1.0 if then == "hangs" else 0.2)
+    assert answers.value.value is True
+
+
+def test_a_slow_follower_uses_what_it_has_prepared() -> None:
+    """The next deletion is announced while it has yet to apply the one before."""
+    cluster, leader = filled(level=1)
+    slow = cluster.machines[2]
+    slow.journal.queue.hold = True
+    asked = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2")]
+    cluster.until(lambda: all(answers.calls for answers in asked))
+    cluster.run(0.1)
+    prepared = slow.replica.store.prepared
+    assert prepared is not None
+    assert (prepared.prefix, prepared.is_ready) == (b"big/1", True)
+    slow.journal.queue.hold = False
+    slow.journal.queue.release()
+    alike(cluster)
+    assert prepared.is_due
+
+
+def test_a_forwarded_deletion_waits_alone_and_as_long_as_any() -> None:
+    cluster, leader = filled(level=1)
+    leader.worker.queue.hold = True
+    follower = cluster.machines[1]
+    others = [follower.write(b"other/1")]
+    answers = follower.ask(KvDeleteTree(b"big/"))
+    others.append(follower.write(b"other/2"))
+    cluster.until(lambda: all(other.calls for other in others), 1.0)
+    cluster.run(2 * leader.settings.request_timeout_s)
+    assert answers.calls == 0
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    assert answers.error is None
+    assert leader.replica.store.count() == len(others)
+    alike(cluster)
+
+
+@pytest.mark.parametrize("level", [0, 1])
+def test_nobody_waits_for_a_deletion_that_a_follower_took_for_a_small_one(level: int) -> None:
+    """Its own copy of the tree is behind; and all writes of a message are answered together."""
+    cluster = Cluster(3, prepared_keys_min=10, apply_steps_max=5)
+    for machine in cluster.machines:
+        machine.level = level
+    leader, behind = cluster.found().led_by(0), cluster.machines[1]
+    cluster.run(0.5)
+    behind.journal.queue.hold = True
+    done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
+    cluster.until(lambda: all(answers.calls for answers in done))
+    leader.worker.queue.hold = True
+    answers, other = behind.ask(KvDeleteTree(b"big/")), behind.write(b"other")
+    cluster.until(lambda: other.calls, 1.0)
+    assert other.error is None
+    release(leader)
+    cluster.until(lambda: answers.calls)
+    assert answers.error is None
+    behind.journal.queue.hold = False
+    behind.journal.queue.release()
+    assert list_keys(leader.replica.store) == [b"other"]
+    alike(cluster)
+
+
+@pytest.mark.parametrize(("level", "timeouts"), [(0, 1), (1, 12)])
+def test_a_deletion_whose_turn_does_not_come_says_so(level: int, timeouts: int) -> None:
+    """There is a leader, and nothing was deleted; nor is it after a peer of version 0.1.0 has given up."""
+    cluster, leader = filled(level=level, request_timeout_s=1)
+    before = [begin(cluster, leader), leader.ask(KvDeleteTree(b"big/"))]
+    began = cluster.world.now
+    last = cluster.machines[1].ask(KvDeleteTree(b"big/"))
+    cluster.until(lambda: last.calls)
+    assert timeouts <= cluster.world.now - began < timeouts + 0.5
+    assert isinstance(last.error, Timeout)
+    assert last.effect == "no"
+    assert "leader" not in str(last.error)
+    release(leader)
+    cluster.until(lambda: all(answers.calls for answers in before))
+    assert [answers.error for answers in before] == [None, None]
+    alike(cluster)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_tree_that_nobody_has_prepared_is_not_held_in_memory(
+    used: list[bool], in_transaction: bool
+) -> None:
+    """As when a node applies its log after a start: it would run out of memory at each one."""
+    cluster, leader = filled(prepared_keys_min=10**9, unprepared_bytes_max=KEYS * 300)
+    txn = Txn((TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.DELETE, b"other")), 0)
+    tree = txn if in_transaction else KvDeleteTree(b"big/")
+    asked = [leader.ask(KvDeleteTree(b"big/1")), leader.write(b"big/before")]
+    asked += [leader.ask(tree), leader.write(b"big/after")]
+    cluster.until(lambda: all(answers.calls for answers in asked))
+    alike(cluster)
+    assert used == [True] * 3
+    assert list_keys(leader.replica.store) == [b"big/after"]
+
+
+@pytest.mark.parametrize(("full", "preparing"), [(0, 0), (1, 2)])
+def test_nothing_is_prepared_on_a_volume_that_is_nearly_full(
+    used: list[bool], full: int, preparing: int
+) -> None:
+    """Its flush made RocksDB compact the whole tree once more, and that ended the node."""
+    cluster, leader = filled(level=1)
+    cluster.machines[full].replica.write_refusal = "the volume is nearly full"
+    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    alike(cluster)
+    assert used == [True] * preparing
+    assert leader.replica.store.count() == 0

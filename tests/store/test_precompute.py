@@ -1,0 +1,303 @@
+"""A deletion that was prepared leaves the same bytes as one that was not, whatever came between (RC-28)."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from itertools import islice
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode.backup.archive.load import KEY_BYTES_MAX
+from kvnode.scheduling.steps import FREED, finish
+from kvnode.store import precompute as prepared_module
+from kvnode.store import store as store_module
+from kvnode.store.commands import kv
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.records import KV, RELEASE
+from kvnode.store.engine import Engine
+from kvnode.store.precompute import PreparedCommand, PreparedEntry, PreparedTree, parts_of
+from kvnode.store.results import Result
+from kvnode.store.store import Store
+from tests.store.checks import check
+from tests.store.memory import MemoryEngine
+from tests.store.random_entries import entries
+from tests.store.restores import HOLDER
+from tests.store.test_steps import Entries, at_once, listening, rows
+
+
+def preparable(command: Command | None) -> Command | None:
+    """Return what can be prepared of a command, or None."""
+    return None if command is None else next(iter(parts_of(command)), None)
+
+
+@pytest.fixture
+def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """Whether each prepared deletion was of use."""
+    monkeypatch.setattr(prepared_module, "_SLACK", 100)
+    monkeypatch.setattr(prepared_module, "_ROWS_AT_ONCE", 7)
+    monkeypatch.setattr(kv, "MANY", 1)
+    return noting(monkeypatch, PreparedTree)
+
+
+@pytest.fixture
+def used_commands(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """The same of all others."""
+    return noting(monkeypatch, PreparedCommand)
+
+
+def noting(monkeypatch: pytest.MonkeyPatch, kind: type[PreparedEntry]) -> list[bool]:
+    found: list[bool] = []
+    real = kind._fits
+    monkeypatch.setattr(kind, "_fits", lambda *what: bool(found.append(real(*what)) or found[-1]))
+    return found
+
+
+def test_whatever_comes_between_the_engine_holds_the_same_bytes(
+    used: list[bool], used_commands: list[bool]
+) -> None:
+    for seed in range(40):
+        log = entries(seed, 250)
+        expected, expected_heard, expected_results = at_once(log, random.Random(seed))
+        store, heard = listening(MemoryEngine())
+        results = apply_prepared(store, log, random.Random(seed))
+        assert results == expected_results
+        assert rows(store) == rows(expected)
+        assert {repr(change) for change in heard} == {repr(change) for change in expected_heard}
+        assert check(store) == []
+    assert used_commands.count(True) > 15
+    assert used.count(True) > 50
+
+
+def apply_prepared(store: Store, log: Entries, rng: random.Random) -> list[Result]:
+    """Apply a log; prepare each large command a while before, and do some of that in between."""
+    results: list[Result] = []
+    large = [index for index, command in log if preparable(command) is not None]
+    while len(results) < len(log):
+        start = len(results)
+        at = next((index for index in large if index > start), 0)
+        if at and store.prepared is None and at - start < rng.randrange(1, 20):
+            command = preparable(log[at - 1][1])
+            assert command is not None
+            store.prepare(command, at)
+        stop = start + rng.choice((1, 2, 30))
+        if store.prepared is not None:
+            for job in islice(store.prepared.steps, rng.randrange(30)):
+                if job is not None:
+                    job()
+            stop = min(stop, max(start + 1, store.prepared.at - 1))
+        results += store.apply_batch(log[start:stop])
+    return results
+
+
+def test_a_transaction_may_do_anything_around_its_prepared_tree(
+    used: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also fail, write there again, delete it twice, or write more than the history has room for."""
+    spoilt: list[bool] = []
+    real = PreparedEntry.is_spoilt
+    monkeypatch.setattr(
+        PreparedEntry, "is_spoilt", lambda *what: bool(spoilt.append(real(*what)) or spoilt[-1])
+    )
+    for seed in range(600):
+        rng = random.Random(seed)
+        log = around_a_tree(rng)
+        expected, store = Store(MemoryEngine()), Store(MemoryEngine())
+        results = expected.apply_batch(log)
+        begun = rng.randrange(30, len(log))
+        store.apply_batch(log[:begun])
+        finish(store.prepare(KvDeleteTree(b"a/"), len(log)).steps)
+        store.apply_batch(log[begun:-1])
+        assert store.apply_batch(log[-1:]) == results[-1:]
+        assert rows(store) == rows(expected)
+        assert check(store) == []
+    assert used.count(True) > 300
+    assert spoilt.count(True) > 5
+
+
+def around_a_tree(rng: random.Random) -> Entries:
+    """A log that ends with a transaction which deletes ``a/``."""
+
+    def key() -> bytes:
+        return rng.choice((b"a/", b"a/b/", b"b/")) + b"%d" % rng.randrange(8)
+
+    def ops(count: int) -> list[TxnOp]:
+        verbs = (Verb.SET, Verb.SET, Verb.DELETE, Verb.GET_OR_EMPTY, Verb.LOCK)
+        some = [TxnOp(rng.choice(verbs), key(), b"t", session=HOLDER) for _ in range(count)]
+        prefix = rng.choice((b"", b"a/", b"a/b/", b"b/"))
+        others = (Verb.DELETE_TREE, Verb.GET_TREE, Verb.GET_TREE, Verb.CHECK_NOT_EXISTS)
+        some += [TxnOp(rng.choice(others), prefix), TxnOp(Verb.CHECK_NOT_EXISTS, key())]
+        return rng.sample(some, count)
+
+    commands: list[Command] = [
+        TrimHistory(0, True, rng.choice((500, 5000, 1 << 20))),
+        SessionCreate(HOLDER, "", "n", 0, RELEASE, "", 0, (), ()),
+        KvSet(b"b/long", bytes(8000)),
+    ]
+    for _ in range(40):
+        value = bytes(rng.choice((0, 60)))
+        writes = (KvSet(key(), value), KvLock(key(), value, HOLDER), KvPut(key(), value, ttl_ns=9))
+        commands.append(rng.choice((*writes, KvDelete(key()))))
+    tree = TxnOp(Verb.DELETE_TREE, b"a/")
+    txn = Txn((*ops(rng.choice((0, 0, 2))), tree, *ops(rng.randrange(9))), 1 << 20)
+    commands.append(rng.choice((txn, Idempotent(b"once", bytes(16), 4, 1000, txn))))
+    return list(enumerate(commands, 1))
+
+
+@pytest.mark.parametrize("limit", [1 << 20, 1000])
+def test_both_engines_take_in_what_was_prepared(
+    new_engine: Callable[[], Engine], used: list[bool], limit: int
+) -> None:
+    """With its history, and without where that has no room."""
+    log: Entries = [(1, TrimHistory(0, True, limit))]
+    log += [(index, KvSet(b"big/%03d" % (index % 300), b"%d" % index)) for index in range(2, 500)]
+    log += [(500, KvDeleteTree(b"big/")), (501, KvSet(b"big/1", b""))]
+    expected = Store(MemoryEngine())
+    expected.apply_batch(log)
+    store = Store(new_engine())
+    store.apply_batch(log[:450])
+    finish(store.prepare(KvDeleteTree(b"big/"), 500).steps)
+    store.apply_batch(log[450:499])
+    store.apply_batch(log[499:500])
+    store.apply_batch(log[500:])
+    assert used == [True]
+    assert rows(store) == rows(expected)
+    assert store.prepared is None
+
+
+def test_a_trim_of_the_history_does_not_undo_the_preparation(used: list[bool]) -> None:
+    """Nor do others' transactions: a busy cluster has thousands of rows in a batch."""
+    store = Store(MemoryEngine())
+    store.apply_batch([(index, KvSet(b"big/%d" % index, b"")) for index in range(1, 1101)])
+    finish(store.prepare(KvDeleteTree(b"big/"), 1103).steps)
+    store.apply_batch([(1101, TrimHistory(1000)), (1102, KvSet(b"other", b""))])
+    store.apply_batch([(1103, KvDeleteTree(b"big/"))])
+    assert used == [True]
+    assert store.count() == 1
+    assert check(store) == []
+
+
+@pytest.mark.parametrize("recording", [True, False])
+def test_the_history_may_be_switched_meanwhile(recording: bool) -> None:
+    log: Entries = [(1, TrimHistory(0, recording))]
+    log += [(index, KvSet(b"big/%d" % index, b"")) for index in range(2, 50)]
+    switched: Entries = [(50, TrimHistory(0, not recording)), (51, KvSet(b"big/2", b"new"))]
+    expected, store = Store(MemoryEngine()), Store(MemoryEngine())
+    for each in (expected, store):
+        each.apply_batch(log)
+    finish(store.prepare(KvDeleteTree(b"big/"), 52).steps)
+    for each in (expected, store):
+        each.apply_batch(switched)
+        each.apply_batch([(52, KvDeleteTree(b"big/"))])
+    assert rows(store) == rows(expected)
+    assert check(store) == []
+
+
+def test_the_longest_name_is_allowed_for() -> None:
+    """Only so much is uncertain about whether a history has room."""
+    longest = prepared_module._history_bytes(KV + bytes(KEY_BYTES_MAX), b"")
+    assert longest < prepared_module._SLACK
+
+
+def test_what_changes_too_much_is_not_prepared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(prepared_module, "CHANGED_MAX", 3)
+    store = Store(MemoryEngine())
+    store.apply_batch([(1, KvSet(b"a", b""))])
+    store.prepare(KvDeleteTree(b""), 100)
+    store.apply_batch([(index, KvSet(b"%d" % index, b"")) for index in range(2, 5)])
+    assert store.prepared is not None
+    store.apply_batch([(5, KvSet(b"b", b""))])
+    assert store.prepared is None
+    store.prepare(KvDeleteTree(b""), 100)
+    monkeypatch.setattr(store_module, "WRITE_AT_ONCE", 0)
+    store.apply_batch([(6, KvSet(b"c", b""))])
+    assert store.prepared is None
+
+
+def test_another_entry_in_its_place_ends_it(new_engine: Callable[[], Engine]) -> None:
+    store = Store(new_engine())
+    store.apply_batch([(1, KvSet(b"a", b""))])
+    finish(store.prepare(KvDeleteTree(b""), 2).steps)
+    store.apply_batch([(2, KvDeleteTree(b"b"))])
+    assert (store.prepared, store.count()) == (None, 1)
+    store.apply_batch([(3, KvDeleteTree(b""))])
+    assert store.count() == 0
+
+
+CHECK = Check("n", "c", "c", "passing", type="ttl", is_local=True)
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        UpdateCheck("n", "c", "ttl", "critical", ""),
+        Deregister("n", check_id="c"),
+        Deregister("n"),
+        Register(
+            "n", None, checks=(CHECK._replace(status="critical"), CHECK._replace(check_id="d"))
+        ),
+        SessionDestroy(HOLDER),
+    ],
+    ids=["critical", "check", "node", "registration", "as planned"],
+)
+def test_the_end_of_a_session_may_come_in_another_way_than_planned(entry: Command) -> None:
+    log: Entries = [
+        (1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,))),
+        (2, SessionCreate(HOLDER, "", "n", 10**9, RELEASE, "", 0, ("c",), (), checked=True)),
+    ]
+    log += [(index, KvLock(b"k%d" % index, b"", HOLDER)) for index in range(3, 13)]
+    end: Entries = [(13, entry), (14, KvSet(b"k3", b"v")), (15, SessionDestroy(HOLDER))]
+    expected, store = Store(MemoryEngine()), Store(MemoryEngine())
+    for each in (expected, store):
+        each.apply_batch(log)
+    finish(store.prepare(SessionDestroy(HOLDER), 13).steps)
+    assert store.apply_batch(end[:1]) + store.apply_batch(end[1:]) == expected.apply_batch(end)
+    assert rows(store) == rows(expected)
+    assert store.session(HOLDER) is None
+    assert check(store) == []
+
+
+def test_nothing_of_a_former_state_is_used() -> None:
+    """A snapshot, or a restore, may take the store's place before the entry comes."""
+    store, other = Store(MemoryEngine()), Store(MemoryEngine())
+    store.apply_batch([(1, KvSet(b"big/old", b"")), (2, KvSet(b"big/both", b"before"))])
+    other.apply_batch([(index, KvSet(b"big/both", b"%d" % index)) for index in range(1, 10)])
+    finish(store.prepare(KvDeleteTree(b"big/"), 10).steps)
+    store.replace(other.engine)
+    store.apply_batch([(10, KvDeleteTree(b"big/"))])
+    assert store.count() == 0
+    assert check(store) == []
+
+
+def test_the_entry_that_removes_a_node_neither_walks_nor_frees_all_that_was_read(
+    monkeypatch: pytest.MonkeyPatch, used_commands: list[bool]
+) -> None:
+    store, node = Store(MemoryEngine()), Node("", "n", "10.0.0.1")
+    services = [Service("n", f"s{number}", f"s{number}") for number in range(1000)]
+    store.apply_batch([(at, Register("n", node, one)) for at, one in enumerate(services, 1)])
+    prepared = store.prepare(Deregister("n"), 1002)
+    assert isinstance(prepared, PreparedCommand)
+    finish(prepared.steps)
+    store.apply_batch([(1001, KvSet(b"other", b""))])
+    search = Mock(wraps=prepared_module.bisect_left)
+    monkeypatch.setattr(prepared_module, "bisect_left", search)
+    finish(store.applying([(1002, Deregister("n"))]))
+    assert (used_commands, search.call_count) == ([True], 0)
+
+    def held() -> int:
+        read = prepared._read
+        return sum(map(len, [prepared._written.changes, read._rows, *read._ranges.values()]))
+
+    left = held()
+    for _ in store.leftovers[-1]:
+        assert left - held() <= FREED
+        left = held()
+    assert left == 0

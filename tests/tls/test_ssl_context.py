@@ -1,0 +1,216 @@
+"""Certificates that Go's programs accept are accepted by every part of kvnode, on every Python."""
+
+from __future__ import annotations
+
+import shutil
+import ssl
+import subprocess
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from aiohttp import web
+
+from kvnode.agent.health_checks import CheckRunner
+from kvnode.client import ClientTls, KvnodeClient
+from kvnode.config import Config
+from kvnode.errors import ApiServerFailed, PeerUnreachable
+from kvnode.kubernetes import ApiServer
+from kvnode.store.encoding.catalog import PASSING, Check, CheckDefinition
+from kvnode.tls.contexts import TlsFiles, build
+from kvnode.tls.ssl_context import trusting_context
+from tests.deployment.api_server import ApiServer as StandIn
+
+pytestmark = pytest.mark.usefixtures("python_313")
+
+
+@pytest.fixture(params=["as it is", "as from 3.13 on"])
+def python_313(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also run with what ``create_default_context`` sets from Python 3.13 on."""
+    if request.param == "as it is":
+        return
+    original = ssl.create_default_context
+
+    def strict(*args: object, **settings: object) -> ssl.SSLContext:
+        context = original(*args, **settings)  # type: ignore[arg-type]
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", strict)
+
+
+class Made(NamedTuple):
+    """Paths."""
+
+    trusted: str
+    """What a client is given: ``ca.crt``."""
+    cert: str
+    key: str
+
+
+def openssl(folder: Path, *words: str) -> None:
+    subprocess.run(["openssl", *words], check=True, capture_output=True, cwd=folder)
+
+
+EC = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
+
+
+def sign(folder: Path, name: str, issuer: str, extensions: Sequence[str]) -> None:
+    """Make ``name.crt`` and its key, signed by ``issuer.crt``."""
+    (folder / "extensions").write_text("\n".join(extensions))
+    openssl(folder, "req", *EC, "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", "csr")
+    openssl(
+        folder, "x509", "-req", "-in", "csr", "-CA", f"{issuer}.crt", "-CAkey", f"{issuer}.key",
+        "-CAcreateserial", "-days", "2", "-extfile", "extensions", "-out", f"{name}.crt",
+    )  # fmt: skip
+
+
+def plain(folder: Path) -> Made:
+    """A CA as ``openssl req -x509`` makes it: no key usage."""
+    openssl(
+        folder, "req", "-x509", *EC, "-subj", "/CN=ca", "-days", "2", "-keyout", "ca.key", "-out",
+        "ca.crt",
+    )  # fmt: skip
+    sign(folder, "node", "ca", ["subjectAltName=IP:127.0.0.1"])
+    return Made(*(str(folder / name) for name in ("ca.crt", "node.crt", "node.key")))
+
+
+def bare(folder: Path) -> Made:
+    """Neither key usage nor key identifiers anywhere."""
+    (folder / "cnf").write_text(
+        "[req]\ndistinguished_name=dn\nx509_extensions=ca\n[dn]\n[ca]\nbasicConstraints=CA:true\n"
+    )
+    openssl(
+        folder, "req", "-x509", *EC, "-config", "cnf", "-subj", "/CN=ca", "-days", "2", "-keyout",
+        "ca.key", "-out", "ca.crt",
+    )  # fmt: skip
+    sign(folder, "node", "ca", ["subjectAltName=IP:127.0.0.1"])
+    return Made(*(str(folder / name) for name in ("ca.crt", "node.crt", "node.key")))
+
+
+def intermediate(folder: Path) -> Made:
+    """The clients know the intermediate alone, not its root."""
+    plain(folder)
+    sign(folder, "middle", "ca", ["basicConstraints=critical,CA:true"])
+    sign(folder, "node", "middle", ["subjectAltName=IP:127.0.0.1"])
+    return Made(*(str(folder / name) for name in ("middle.crt", "node.crt", "node.key")))
+
+
+@pytest.fixture(params=[plain, bare, intermediate], ids=lambda make: make.__name__)
+def made(request: pytest.FixtureRequest, tmp_path: Path) -> Made:
+    make: Callable[[Path], Made] = request.param
+    return make(tmp_path)
+
+
+@asynccontextmanager
+async def serving(made: Made) -> AsyncIterator[int]:
+    """Answer everything with ``true`` over HTTPS."""
+
+    async def answer(_request: web.BaseRequest) -> web.Response:
+        return web.Response(text="true", headers={"X-Kvnode-Node": "n"})
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(made.cert, made.key)
+    runner = web.ServerRunner(web.Server(answer), shutdown_timeout=0.1)
+    await runner.setup()
+    site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context)
+    await site.start()
+    try:
+        yield runner.addresses[0][1]
+    finally:
+        await runner.cleanup()
+
+
+async def test_the_client_trusts_it(made: Made) -> None:
+    async with (
+        serving(made) as port,
+        KvnodeClient(f"https://127.0.0.1:{port}", tls=ClientTls(ca_file=made.trusted)) as kv,
+    ):
+        assert await kv.put("a", "1")
+
+
+async def test_a_client_that_is_told_no_ca_trusts_the_systems(
+    made: Made, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", made.trusted)
+    async with serving(made) as port, KvnodeClient(f"https://127.0.0.1:{port}") as kv:
+        assert await kv.put("a", "1")
+
+
+async def test_checks_of_services_trust_the_systems(
+    made: Made, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", made.trusted)
+    runner = CheckRunner(None, "n")  # type: ignore[arg-type]  # a probe asks it nothing
+    async with serving(made) as port:
+        definition = CheckDefinition(http=f"https://127.0.0.1:{port}/")
+        check = Check("n", "c", name="c", type="http", definition=definition)
+        found = await runner.probe(check)
+    await runner.close()
+    assert found.status == PASSING, found.output
+
+
+def test_nodes_accept_each_other_with_it(made: Made) -> None:
+    contexts = build(TlsFiles(cert=made.cert, key=made.key, ca=made.trusted))
+    assert "127.0.0.1" in contexts.leaf.names
+
+
+async def test_the_api_server_is_trusted(made: Made, tmp_path: Path) -> None:
+    """And neither another CA's nor one for another name."""
+    (tmp_path / "token").write_text("t")
+    (tmp_path / "namespace").write_text("default")
+    shutil.copy(made.trusted, tmp_path / "account.crt")
+    (tmp_path / "account.crt").replace(tmp_path / "ca.crt")
+    async with serving(made) as port:
+
+        def api(host: str) -> ApiServer:
+            url = f"https://{host}:{port}"
+            return ApiServer(Config(kubernetes_api=url, kubernetes_credentials=str(tmp_path)))
+
+        with pytest.raises(ApiServerFailed, match="status 200"):  # no object: but it was heard
+            await api("127.0.0.1").call("GET", "/api")
+        with pytest.raises(ApiServerFailed, match="not the API server"):
+            await api("localhost").call("GET", "/api")
+        (tmp_path / "other").mkdir()
+        shutil.copy(plain(tmp_path / "other").trusted, tmp_path / "ca.crt")
+        with pytest.raises(ApiServerFailed, match="not the API server"):
+            await api("127.0.0.1").call("GET", "/api")
+
+
+async def test_names_and_chains_are_still_checked(made: Made, tmp_path: Path) -> None:
+    (tmp_path / "other").mkdir()
+    other = plain(tmp_path / "other")
+    async with serving(made) as port:
+        for url, ca in (
+            (f"https://localhost:{port}", made.trusted),
+            (f"https://127.0.0.1:{port}", other.trusted),
+        ):
+            tls = ClientTls(ca_file=ca)
+            async with KvnodeClient(url, tls=tls, patient=False, timeout_s=5) as kv:
+                with pytest.raises(PeerUnreachable, match="certificate"):
+                    await kv.get("a")
+
+
+async def test_scaling_is_known_where_the_ca_has_no_key_usage(tmp_path: Path) -> None:
+    async with StandIn(tmp_path) as api:
+        api.statefulset("kv", 3)
+        account = api.account("kv", ("get", "statefulsets", "kv"))
+        settings = Config(
+            kubernetes_api=api.url, kubernetes_statefulset="kv", kubernetes_credentials=str(account)
+        )
+        assert (await ApiServer(settings).scale()).replicas == 3
+
+
+def test_no_context_is_made_elsewhere() -> None:
+    """One made without these rules works on this Python and fails on the next."""
+    package = Path(__file__).parents[2] / "kvnode"
+    makers = ("ssl.SSLContext(", "create_default_context(", "ssl=True")
+    found = {
+        str(path.relative_to(package))
+        for path in package.rglob("*.py")
+        if any(maker in path.read_text() for maker in makers)
+    }
+    assert found == {"tls/ssl_context.py"}
+    assert not trusting_context().verify_flags & ssl.VERIFY_X509_STRICT

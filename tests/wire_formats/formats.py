@@ -1,0 +1,168 @@
+"""Everything that nodes write for each other, one line each, with the level that the code declares for it.
+
+.venv/bin/python -m tests.wire_formats.formats    prints the lines that formats.txt lacks
+"""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import pkgutil
+import re
+import sys
+from collections.abc import Iterator
+from enum import IntEnum
+from pathlib import Path
+from types import ModuleType
+from typing import Any, cast, get_args, get_type_hints
+
+import kvnode.disk
+import kvnode.store
+from kvnode import feature_levels
+from kvnode.raft import messages
+from kvnode.raft.types import EntryKind
+from kvnode.replica.requests import service
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.table import KINDS
+from kvnode.store.results import Refused, Result, TxnOutcome
+from kvnode.transport import codec, framing, handshake
+
+FILE = Path(__file__).with_name("formats.txt")
+FORMS = ("VERSION", "FORMAT", "TIMED", "MAGIC", "KEY")
+"""Constants called so say how something is written."""
+FORMER_NAMES = {
+    "Idempotent": "Once",
+    "ReapIdempotencyKeys": "ReapOnce",
+    "ReapTombstones": "ReapGraves",
+    "TxnError": "Problem",
+    "TxnError.reason": "Problem.trouble",
+    "TxnErrorReason": "Trouble",
+    "TxnOutcome.errors": "TxnOutcome.problems",
+    "Refused.reason": "Refused.why",
+    "RefusalReason": "Why",
+    "PutMode": "Mode",
+    "store.commands.acl": "store.acl",
+    "store.commands.cluster": "store.control",
+    "store.commands.restore": "store.restore",
+    "store.encoding.records": "store.records",
+    "store.encoding.catalog": "store.registry_records",
+    "store.encoding.history": "store.change_records",
+    "store.commands.idempotency": "store.once",
+    "store.commands.idempotency.IDEMPOTENCY_VERSION": "store.once.ONCE_VERSION",
+    "store.encoding.records.TOMBSTONE_VERSION": "store.records.GRAVE_VERSION",
+    "TOMBSTONES": "GRAVES",
+    "TOMBSTONE_ORDER": "GRAVE_ORDER",
+    "TREE_TOMBSTONES": "TREE_GRAVES",
+    "IDEMPOTENCY_KEYS": "ONCE",
+    "IDEMPOTENCY_ORDER": "ONCE_ORDER",
+    "IDEMPOTENCY_COUNT": "ONCE_COUNT",
+}
+"""What was renamed since it was written to the file, which keeps the names that things had then."""
+
+
+def modules(package: ModuleType) -> list[ModuleType]:
+    found = pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
+    return [importlib.import_module(each.name) for each in found if ".rocks" not in each.name]
+
+
+def level_in(module: ModuleType, name: str) -> int:
+    """What a module's table says, for things that are no classes of values."""
+    return int(getattr(module, "LEVELS", {}).get(name, 0))
+
+
+def values(kind: Any, seen: set[Any]) -> Iterator[tuple[int, str]]:
+    """The fields of a class of values, and of all that it holds."""
+    if kind in seen:
+        return
+    seen.add(kind)
+    for inside in get_args(kind):
+        yield from values(inside, seen)
+    if not (isinstance(kind, type) and hasattr(kind, "_fields")):
+        return
+    shape = feature_levels._SHAPES.get(kind)
+    new = {position: level for position, level, _ in shape.fields} if shape else {}
+    level = shape.level if shape else 0
+    for position, name in enumerate(kind._fields):
+        yield max(level, new.get(position, 0)), f"field {kind.__name__}.{name}"
+    names: dict[str, Any] = {"Command": Command}
+    for inside in get_type_hints(kind, vars(sys.modules[kind.__module__]) | names).values():
+        yield from values(inside, seen)
+
+
+def enumerated(kind: type[IntEnum]) -> Iterator[tuple[int, str]]:
+    """The values of an enumeration, with the lowest level at which a field may have each."""
+    new = {
+        value: level
+        for shape in feature_levels._SHAPES.values()
+        for _, declared in shape.values
+        for value, level in declared.items()
+        if type(value) is kind
+    }
+    level = level_in(sys.modules[kind.__module__], kind.__name__)
+    for member in kind:
+        yield new.get(member, level), f"value {kind.__name__}.{member.name} {member.value}"
+
+
+def constants(module: ModuleType) -> Iterator[tuple[int, str]]:
+    source = inspect.getsource(module)
+    for name, value in vars(module).items():
+        is_form = type(value) in (int, bytes) and any(form in name.split("_") for form in FORMS)
+        own = is_form and re.search(rf"^{name}(: Final)? = ", source, re.MULTILINE)
+        if own and not name.endswith(("_AT", "_MAX", "_BYTES")):
+            place = module.__name__.removeprefix("kvnode.")
+            yield level_in(module, name), f"form {place}.{name} {value!r}"
+
+
+def as_listed(line: str) -> str:
+    """Return a line with the names that the file has for what it speaks of."""
+    return " ".join(map(_former, line.split(" ")))
+
+
+def _former(name: str) -> str:
+    if name in FORMER_NAMES:
+        return FORMER_NAMES[name]
+    holder, dot, field = name.rpartition(".")
+    return FORMER_NAMES.get(holder, holder) + dot + field
+
+
+def found() -> list[str]:
+    """All lines, in the order of the file."""
+    lines: set[tuple[int, str]] = set()
+    seen: set[Any] = set()
+    for number, kind in KINDS.items():
+        shape = feature_levels._SHAPES.get(kind)
+        lines.add((shape.level if shape else 0, f"command {number} {kind.__name__}"))
+        lines.update(values(kind, seen))
+    for kind in (Result, TxnOutcome, Refused):
+        lines.update(values(kind, seen))
+    store, disk = modules(kvnode.store), modules(kvnode.disk)
+    for module in (*store, *disk):
+        lines.update(constants(module))
+        for value in vars(module).values():
+            mine = isinstance(value, type) and value.__module__ == module.__name__
+            if mine and issubclass(value, IntEnum):
+                lines.update(enumerated(value))
+    records = cast(ModuleType, importlib.import_module("kvnode.store.encoding.records"))
+    for name, value in vars(records).items():
+        if type(value) is bytes and value in records.TABLES:
+            lines.add((level_in(records, name), f"table {name} {value.decode()}"))
+    for name, value in vars(framing).items():
+        bound = name.startswith("_") or name.endswith(("_MAX", "_BYTES"))
+        if type(value) is int and name.isupper() and not bound:
+            lines.add((level_in(framing, name), f"frame {value} {name}"))
+    for kind, tag in codec.TAGS.items():
+        level = level_in(messages, kind.__name__)
+        fields = " ".join(cast(Any, kind)._fields)
+        lines.add((level, f"message {tag} {kind.__name__} {fields}"))
+    lines.update(enumerated(EntryKind))
+    lines.update(enumerated(handshake.Lane))
+    methods = {*service.FOR_ANYBODY, *service.FOR_MEMBERS, *service.LEVELS}
+    lines.update((level_in(service, name), f"method {name}") for name in methods)
+    return [
+        f"{level} {text}" for level, text in sorted((at, as_listed(text)) for at, text in lines)
+    ]
+
+
+if __name__ == "__main__":
+    known = FILE.read_text().splitlines()
+    print("\n".join(line for line in found() if line not in known))

@@ -1,0 +1,82 @@
+"""What nodes write for each other: nothing new without a level, and nothing of before changed."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from hashlib import sha256
+from typing import NamedTuple
+
+import pytest
+
+from kvnode import feature_levels
+from kvnode.feature_levels import LEVEL, RELEASES, as_written, is_touched, level_of, since
+from tests.wire_formats.formats import FILE, found
+
+RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a"}
+"""The digest of the lines of each released feature level. These lines never change."""
+
+
+def test_everything_new_has_a_level() -> None:
+    """Here because of something new? ``kvnode.feature_levels`` says in its first lines how to add it."""
+    known = FILE.read_text().splitlines()
+    now = found()
+    for level, digest in RELEASED_DIGESTS.items():
+        frozen = [line for line in known if line.startswith(f"{level} ")]
+        assert sha256("\n".join(frozen).encode()).hexdigest()[:16] == digest
+    unknown = [line for line in now if line not in known]
+    undeclared = [line for line in unknown if int(line.split()[0]) in RELEASED_DIGESTS]
+    assert not undeclared, f"no release knows these: declare them with level {LEVEL}"
+    assert not unknown, "add these lines to tests/wire_formats/formats.txt"
+    gone = [line for line in known if line not in now]
+    assert not gone, "volumes and peers still have these"
+    assert max(int(line.split()[0]) for line in known) <= LEVEL
+    assert sorted(RELEASES) == list(range(LEVEL + 1))
+
+
+class Colour(IntEnum):
+    RED = 1
+    BLUE = 2
+
+
+class Old(NamedTuple):
+    name: str
+    colour: int = Colour.RED
+    weight: int = 0
+    height: int = 0
+
+
+class Holder(NamedTuple):
+    parts: tuple[Old, ...]
+    last: Old | None = None
+
+
+@pytest.fixture
+def declared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(feature_levels, "_SHAPES", {})
+    since(colour={Colour.BLUE: 1}, weight=1, height=2)(Old)
+
+
+@pytest.mark.usefixtures("declared")
+def test_a_value_needs_what_it_uses() -> None:
+    assert level_of(Old("a")) == 0
+    assert level_of(Old("a", Colour.BLUE)) == 1
+    assert level_of(Old("a", weight=3)) == 1
+    assert level_of(Holder((Old("a"), Old("b", height=1)))) == 2
+    assert is_touched(Holder)
+    assert not is_touched(int)
+
+
+@pytest.mark.usefixtures("declared")
+def test_new_fields_that_say_nothing_are_not_written() -> None:
+    assert as_written(Old("a")) == ("a", 1)
+    plain = ("a", 1)
+    assert as_written(plain) is plain, "thousands of them are not copied"
+    assert as_written(Old("a", weight=3)) == ("a", 1, 3)
+    assert as_written(Old("a", height=3)) == ("a", 1, 0, 3)
+    assert as_written(Holder((Old("a"),))) == ((("a", 1),), None)
+
+
+@pytest.mark.usefixtures("declared")
+def test_a_new_field_goes_to_the_end() -> None:
+    with pytest.raises(AssertionError, match="to the end"):
+        since(colour=1)(Old)
