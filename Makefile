@@ -120,8 +120,8 @@ format: install-dev ## put the source in order
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 
-docs: install-dev ## write docs/configuration.md, docs/routes.md and the chart's README again, and what is new into the lists of all interfaces
-	$(BIN)/python -m kvnode.config.documentation > docs/configuration.md
-	$(BIN)/python -m kvnode.http.documentation > docs/routes.md
+docs: install-dev ## write docs/reference/settings.md, docs/reference/routes.md and the chart's README again, and what is new into the lists of all interfaces
+	$(BIN)/python -m kvnode.config.documentation > docs/reference/settings.md
+	$(BIN)/python -m kvnode.http.documentation > docs/reference/routes.md
 	$(BIN)/python scripts/chart_docs.py
 	$(BIN)/python -m tests.upgrades.interface

@@ -2,8 +2,8 @@
 
 What it is. `make bench` runs `benchmarks/run.py`: it starts a three-node cluster of every system it
 finds, all on loopback and all on one file system, and drives them in turn with `wrk` from one Lua
-script that replays the same keys and the same values. `docs/benchmarks.md` is for people who want to
-run it or to read its figures; this is for people who change it.
+script that replays the same keys and the same values. `docs/reference/benchmarks.md` is for people who
+want to run it or to read its figures; this is for people who change it.
 
 Vocabulary.
 

@@ -1,4 +1,6 @@
-"""The first table of docs/benchmarks.md as a picture: requests a second, a group of bars for each load."""
+"""The first table of docs/reference/benchmarks.md as a picture: requests a second, a group of bars for
+each load.
+"""
 
 from __future__ import annotations
 

@@ -119,7 +119,7 @@ def print_report(report: Mapping[str, Any], summaries: Sequence[Summary]) -> Non
 
 
 def markdown(report: Mapping[str, Any], summaries: Sequence[Summary]) -> str:
-    """Return the same for docs/benchmarks.md, with the command that made it."""
+    """Return the same for docs/reference/benchmarks.md, with the command that made it."""
     lines = [f"`{report['command']}`", "", *(f"- {line}" for line in fact_lines(report)), ""]
     lines += _markdown_table(throughput_table(summaries))
     lines += ["", "Resident memory per node in MiB, leader first:", ""]

@@ -1,6 +1,7 @@
 """Show the figures of an earlier run again: `python benchmarks/show.py FILE.json [--markdown | --svg]`.
 
-`--markdown` and `--svg` print what docs/benchmarks.md holds, so that no figure is ever typed by hand.
+`--markdown` and `--svg` print what docs/reference/benchmarks.md holds, so that no figure is ever typed by
+hand.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ def main() -> int:
     """Read a results file and print its tables. Returns 0."""
     parser = argparse.ArgumentParser(prog="benchmarks/show.py")
     parser.add_argument("file", type=Path)
-    parser.add_argument("--markdown", action="store_true", help="for docs/benchmarks.md")
-    parser.add_argument("--svg", action="store_true", help="for docs/benchmarks.svg")
+    parser.add_argument("--markdown", action="store_true", help="for docs/reference/benchmarks.md")
+    parser.add_argument("--svg", action="store_true", help="for docs/reference/benchmarks.svg")
     given = parser.parse_args()
     raw = json.loads(given.file.read_text())
     summaries = summarize([sample_from(row) for row in raw["measurements"]])

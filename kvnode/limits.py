@@ -11,7 +11,8 @@ To add a limit:
    Choose a value above what real clients send, and use Consul's value if Consul has one.
 2. Call ``TAGS.check(len(tags))``, or ``NAME.check_text(name)`` for a size in bytes. Both raise
    ``LimitError``, which is a ``ValueError``.
-3. Run ``python -m kvnode.limits`` and paste the table into ``docs/limits.md``. A test compares the two.
+3. Run ``python -m kvnode.limits`` and paste the table into ``docs/reference/limits.md``. A test compares
+the two.
 
 This module imports nothing from kvnode, so every layer can use it.
 """
@@ -210,7 +211,7 @@ def all_limits() -> list[Limit]:
 
 
 def as_markdown() -> str:
-    """Return the table of limits for ``docs/limits.md``."""
+    """Return the table of limits for ``docs/reference/limits.md``."""
     rows = [f"| {limit.area} | {limit.subject} | {limit.shown()} |" for limit in all_limits()]
     return "\n".join(["| Area | Input | Limit |", "|---|---|---:|", *rows])
 

@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PLACES = (
     "kvnode/__init__.py",
     "Dockerfile",
-    "docs/kubernetes.md",
+    "docs/operations/kubernetes.md",
     "scripts/chart_docs.py",
     "helm/kvnode/Chart.yaml",
     "helm/kvnode/README.md",

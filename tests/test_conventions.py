@@ -128,8 +128,10 @@ def test_files_and_names_in_documents_exist() -> None:
 
 
 def test_every_rule_that_is_cited_is_written_down() -> None:
-    """``RC-n`` is a rule of the protocol, in ``docs/rules.md``."""
-    rules = re.findall(r"^- \*\*RC-(\d+)\*\* ", (ROOT / "docs/rules.md").read_text(), re.MULTILINE)
+    """``RC-n`` is a rule of the protocol, in ``docs/internals/rules.md``."""
+    rules = re.findall(
+        r"^- \*\*RC-(\d+)\*\* ", (ROOT / "docs/internals/rules.md").read_text(), re.MULTILINE
+    )
     assert len(rules) == len(set(rules)) > 70
     cited = {number for path in TEXTS for number in re.findall(r"\bRC-(\d+)", path.read_text())}
     assert cited - set(rules) == set()

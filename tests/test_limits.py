@@ -13,7 +13,7 @@ ROOT = Path(__file__).parent.parent
 
 
 def test_manual_lists_every_limit() -> None:
-    manual = (ROOT / "docs/limits.md").read_text()
+    manual = (ROOT / "docs/reference/limits.md").read_text()
     assert f"\n{limits.as_markdown()}\n\n" in manual, "paste the output of python -m kvnode.limits"
 
 

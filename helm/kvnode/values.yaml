@@ -14,7 +14,7 @@ replicas: null
 # pod and founds nothing again. `false`: never found one, only join.
 bootstrap: true
 
-# -- The agent's settings, by the names in docs/configuration.md, such as `log_level: debug` or
+# -- The agent's settings, by the names in docs/reference/settings.md, such as `log_level: debug` or
 # `value_bytes_max: 1MiB`. A change restarts the pods, one by one. Those that the chart gives itself (names,
 # addresses, ports, directories) are refused.
 settings: {}
@@ -89,7 +89,7 @@ tls:
   # -- Where the certificate comes from: `certManager`, `existingSecret`, or `generated` by a Job with a CA of the release's own.
   # One certificate is for all pods. A new one is taken without a restart.
   source: generated
-  # -- Secret with `tls.crt`, `tls.key` and `ca.crt`, for the names in docs/kubernetes.md.
+  # -- Secret with `tls.crt`, `tls.key` and `ca.crt`, for the names in docs/operations/kubernetes.md.
   existingSecret: ""
   # -- Whether the HTTP port speaks HTTPS; `false`: TLS among the peers alone.
   http: true
@@ -120,7 +120,7 @@ peerSecret:
   # -- Whether a Job makes one at the first install. Kept at upgrades and at uninstall.
   generate: false
   # -- Whether a new install with `acl.enabled` gets a generated secret even without `generate`. An existing release is not
-  # given one, because its old and new pods would reject each other (docs/kubernetes.md).
+  # given one, because its old and new pods would reject each other (docs/operations/kubernetes.md).
   withAcl: true
   # -- Secret to use instead.
   existingSecret: ""
@@ -131,7 +131,7 @@ peerSecret:
 # ## Access rules
 
 acl:
-  # -- Whether requests must show a token (docs/security.md). A Job makes the tokens once, into the Secret `…-acl`: `management`
+  # -- Whether requests must show a token (docs/operations/acls.md). A Job makes the tokens once, into the Secret `…-acl`: `management`
   # may do everything, `metrics` is for Prometheus, `jobs` for `helm test`. They are kept at upgrades and at uninstall.
   enabled: false
   # -- What holds where no rule says anything: `deny`, `allow`, or `warn`, which allows and logs what `deny` would refuse.
@@ -309,7 +309,7 @@ persistence:
   perPod:
     # -- StorageClass; empty: the cluster's default; `-`: none, for volumes made by hand.
     storageClass: ""
-    # -- Size of each claim. Kubernetes does not let a StatefulSet change it: docs/kubernetes.md says how it grows.
+    # -- Size of each claim. Kubernetes does not let a StatefulSet change it: docs/operations/kubernetes.md says how it grows.
     size: 1Gi
     # -- Access modes of each claim. ReadWriteOncePod keeps a second pod of the same name out.
     accessModes: [ReadWriteOnce]

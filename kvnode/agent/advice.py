@@ -65,7 +65,7 @@ def advice(error: MustStop, config: Config) -> str:
             return (
                 f"to join the recovered cluster, move the contents of {config.data_dir} elsewhere (in "
                 "Kubernetes: delete the pod's volume claim) and start the node again. They may hold writes "
-                "that the recovered cluster lacks: see docs/disaster-recovery.md"
+                "that the recovered cluster lacks: see docs/operations/disaster-recovery.md"
             )
         case RecoveryUnfinished():
             return f"run kvnode operator recover --data-dir {config.data_dir} again, then start the node"

@@ -1,7 +1,7 @@
 """Programs that log in by what they are: a pod by its token, which Kubernetes puts into a file and renews.
 
-An auth method of the cluster gives an access token for it (docs/security.md). A new one is asked for when
-half of its life is over, or when the cluster does not know it any more.
+An auth method of the cluster gives an access token for it (docs/operations/acls.md). A new one is asked
+for when half of its life is over, or when the cluster does not know it any more.
 """
 
 from __future__ import annotations

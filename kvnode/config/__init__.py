@@ -6,7 +6,7 @@ declaration gives
 - the flag ``--http-port`` (and Consul's spelling ``-http-port``),
 - the environment variable ``KVNODE_HTTP_PORT``,
 - the member ``http_port`` of a TOML, JSON or HCL file (and Consul's ``ports.http``),
-- its row in ``docs/configuration.md`` and in ``kvnode agent --help``.
+- its row in ``docs/reference/settings.md`` and in ``kvnode agent --help``.
 
 Flags win over variables, variables over files, files over defaults.
 

@@ -1,4 +1,4 @@
-"""Documents the settings: ``docs/configuration.md`` and the help of ``kvnode agent``.
+"""Documents the settings: ``docs/reference/settings.md`` and the help of ``kvnode agent``.
 
 ``python -m kvnode.config.documentation`` prints the page; a test fails while the stored page differs.
 """
@@ -16,7 +16,7 @@ from kvnode.config.settings import SETTINGS
 _INTRODUCTION = """\
 # Settings
 
-*Written by `python -m kvnode.config.documentation > docs/configuration.md` from the declarations in
+*Written by `python -m kvnode.config.documentation > docs/reference/settings.md` from the declarations in
 `kvnode/config/settings.py`; a test fails while the two differ.*
 
 Each setting can be given as a flag of `kvnode agent`, as a variable, or as a member of a TOML, JSON
@@ -30,12 +30,13 @@ or HCL file named by `--config-file`. Flags win over variables, variables over f
   or UTF-16.
 - Consul's flags and members that mean something here are in the last column. The others are logged as
   `flag_ignored` or `member_ignored`. A key that protects something takes effect or stops the start: see
-  [security.md](security.md#consuls-security-settings). Lists of several files are joined, as Consul does.
+  [acls.md](../operations/acls.md#consuls-security-settings). Lists of several files are joined, as Consul
+  does.
 - The variables of Consul's image are read too: `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and
   `CONSUL_CLIENT_INTERFACE`. For an address may stand `{{ GetPrivateIP }}`, `{{ GetPublicIP }}` or
   `{{ GetInterfaceIP "eth0" }}`.
 - A bad value stops the start with exit code 2 and a sentence that begins with its name.
-- Files may define services and checks as well: see [http.md](http.md#from-configuration-files).
+- Files may define services and checks as well: see [api.md](api.md#from-configuration-files).
 - SIGHUP reads `log_level`, services and checks again, and the files of certificates and of the peer secret,
   which are also noticed by themselves within seconds; every other change needs a restart.
 """

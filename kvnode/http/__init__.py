@@ -4,8 +4,8 @@ What it is
 ----------
 The only room that knows URLs and JSON. It turns requests into the replica's commands and reads, and
 results into answers. Under ``/v1`` the law is Consul's HTTP API (developer.hashicorp.com/consul/api-docs), to
-the word of an error, and as its servers answer where that differs from the page. ``docs/http.md`` says what
-is different here, and is the law for the rest.
+the word of an error, and as its servers answer where that differs from the page.
+``docs/reference/api.md`` says what is different here, and is the law for the rest.
 
 How it is built
 ---------------
@@ -35,7 +35,7 @@ takes a ``Request`` and says what it wants; ``runner`` does it, for all routes i
 - A mistake in the request is a ``Refusal``, raised wherever it is found.
 
 The parameters, and the first line of the handler's docstring, are also what ``/openapi.json`` and
-``docs/routes.md`` say (``make docs`` writes the page). What bodies and answers look like is in
+``docs/reference/routes.md`` say (``make docs`` writes the page). What bodies and answers look like is in
 ``openapi.json``. So a new parameter is a ``Parameter`` beside the code that reads it.
 
 Where to look

@@ -1,4 +1,4 @@
-"""Writes the routes down: ``docs/routes.md``.
+"""Writes the routes down: ``docs/reference/routes.md``.
 
 ``python -m kvnode.http.documentation`` prints the page; a test fails while the stored one differs.
 """
@@ -19,10 +19,10 @@ from kvnode.http.routes.table import build_routes
 _INTRODUCTION = """\
 # Routes
 
-*Written by `python -m kvnode.http.documentation > docs/routes.md` from what the routes declare; a test fails
-while the two differ.*
+*Written by `python -m kvnode.http.documentation > docs/reference/routes.md` from what the routes declare;
+a test fails while the two differ.*
 
-What they are for, and what they answer, is in [http.md](http.md). `GET /openapi.json` says the same as this
+What they are for, and what they answer, is in [api.md](api.md). `GET /openapi.json` says the same as this
 page to programs, with the form of bodies and answers.
 """
 

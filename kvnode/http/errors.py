@@ -1,7 +1,7 @@
 """From an error to an answer, in one place.
 
 Under ``/v1`` the answers are Consul's: its clients match on status 500 and on the texts, and a 429 or
-503 makes them drop their locks (``docs/consul-clients.md`` says who looks for what). On our own routes the
+503 makes them drop their locks (``docs/migrating/consul.md`` says who looks for what). On our own routes the
 status says what to do: 400 change the request, 429 and 503 try again, 504 *find out first*, since the write
 may have taken effect (RC-58).
 """

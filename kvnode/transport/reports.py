@@ -96,7 +96,7 @@ class Reports:
         if not is_successor(ours, theirs) and self._may_log(f"other cluster {theirs}"):
             advice = (
                 "if this node's cluster was replaced by that one, move this node's data directory aside "
-                "and restart it (docs/disaster-recovery.md); otherwise check --retry-join"
+                "and restart it (docs/operations/disaster-recovery.md); otherwise check --retry-join"
             )
             log.warning("other_cluster_found", host=host, theirs=theirs, ours=ours, advice=advice)
 

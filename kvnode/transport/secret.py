@@ -16,7 +16,7 @@ The dialler proves first, so that nobody can get a proof from a listener to test
 
 Secrets come from a file, one per line. The first proves; all are accepted, and the listener answers with the
 one that the dialler used. The line ``allow-none`` stands for no secret at all; by its means a cluster gets a
-secret, or loses it, node by node (``docs/tls.md``).
+secret, or loses it, node by node (``docs/operations/tls.md``).
 
 Version 0.1.0 takes a byte-order mark and quotes for part of the secret. So a node proves with the line as it
 is written, which such a node with the same file accepts, and itself accepts every spelling.

@@ -14,7 +14,7 @@ PATHS = ("/v1/kv/a/x?stale", "/v1/kv/a/?stale&recurse", "/v1/catalog/nodes?stale
 async def test_a_node_without_a_leader_believes_in_tokens_for_a_limited_time(
     ruled: Ruled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The bound that docs/security.md states."""
+    """The bound that docs/operations/acls.md states."""
     await ruled.ask("PUT", "/v1/kv/a/x", b"1")
     rules = [f'{kind}_prefix "" {{ policy = "read" }}' for kind in ("key", "node", "agent")]
     secret = (await ruled.token("\n".join([*rules, 'acl = "write"'])))["SecretID"]

@@ -1,4 +1,4 @@
-"""docs/disaster-recovery.md, followed as typed on three servers and an agent with TLS and ACLs.
+"""docs/operations/disaster-recovery.md, followed as typed on three servers and an agent with TLS and ACLs.
 
 Each machine is a directory. ``systemctl`` starts and stops that machine's node, and ``sudo`` is left out.
 """
@@ -19,7 +19,7 @@ from tests.ports import free_ports
 
 pytestmark = pytest.mark.slow
 
-PAGE: Final = (Path(__file__).parents[2] / "docs" / "disaster-recovery.md").read_text()
+PAGE: Final = (Path(__file__).parents[2] / "docs/operations/disaster-recovery.md").read_text()
 MANAGEMENT: Final = "00000000-0000-4000-8000-00000000000a"
 _COMMAND: Final = re.compile(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ |```).*\n)*)", re.MULTILINE)
 """The machine, the command, and the output that the page shows."""

@@ -5,7 +5,7 @@ linearizability checker works on; they are left behind every few seconds for new
 history stays short. *Ledger* keys (``w/<client>/<n>``) are written once by one client: an acknowledged one
 that is not there in the end is a lost write, without any theory.
 
-An operation's outcome is what the manual promises (``docs/http.md``): an answer with ``Retry-After``
+An operation's outcome is what the manual promises (``docs/reference/api.md``): an answer with ``Retry-After``
 has changed nothing, so it is recorded as *failed*, and a value that shows up all the same is a violation.
 """
 

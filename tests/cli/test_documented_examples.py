@@ -156,9 +156,9 @@ def _ids(text: str) -> list[str]:
 
 
 PAGES: Final = [
-    page.name
-    for page in sorted((ROOT / "docs").glob("*.md"))
-    if any(is_run(each.command) for each in examples(page.name))
+    str(page.relative_to(ROOT / "docs"))
+    for page in sorted((ROOT / "docs").rglob("*.md"))
+    if any(is_run(each.command) for each in examples(str(page)))
 ]
 
 
@@ -170,7 +170,9 @@ def test_its_examples(cluster_of_one: str, page: str, tmp_path: Path) -> None:
 
 def test_each_reason_is_needed() -> None:
     commands = [
-        each.command + "\n" for page in (ROOT / "docs").glob("*.md") for each in examples(page.name)
+        each.command + "\n"
+        for page in (ROOT / "docs").rglob("*.md")
+        for each in examples(str(page))
     ]
     parts = [*NOT_RUN, *DIFFERENT]
     assert [part for part in parts if not any(part in command for command in commands)] == []

@@ -41,7 +41,7 @@ def test_no_shell_expands_its_addresses() -> None:
     """In zsh, an unquoted word with ? or * that matches no file is an error."""
     documents = [
         Path(__file__).parents[2] / "README.md",
-        *Path(__file__).parents[2].glob("docs/*.md"),
+        *Path(__file__).parents[2].glob("docs/**/*.md"),
     ]
     bare = [
         line

@@ -1,4 +1,4 @@
-"""The examples in README.md and docs/python.md run as they stand, and are typed."""
+"""The examples in README.md and docs/reference/python.md run as they stand, and are typed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Enough(Exception):
     """The README's example follows changes for ever."""
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/python.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/reference/python.md"])
 def test_examples_run(address: str, page: str) -> None:
     shown: list[str] = []
 
@@ -48,7 +48,7 @@ def test_examples_run(address: str, page: str) -> None:
 
 @pytest.mark.slow
 def test_examples_are_typed(tmp_path: Path) -> None:
-    for number, page in enumerate(("README.md", "docs/python.md")):
+    for number, page in enumerate(("README.md", "docs/reference/python.md")):
         (tmp_path / f"example{number}.py").write_text(example(page))
     checked = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", tmp_path],

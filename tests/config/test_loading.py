@@ -376,9 +376,9 @@ def test_cloud_joins_are_reported_not_dialled() -> None:
 
 def test_the_page_of_settings_is_current() -> None:
     """Undocumented settings fail the build."""
-    stored = (REPOSITORY / "docs" / "configuration.md").read_text()
+    stored = (REPOSITORY / "docs/reference/settings.md").read_text()
     assert stored == markdown(), (
-        "run: python -m kvnode.config.documentation > docs/configuration.md"
+        "run: python -m kvnode.config.documentation > docs/reference/settings.md"
     )
 
 

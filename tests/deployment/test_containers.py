@@ -237,7 +237,9 @@ class Writer:
 
 
 def test_scaling_up_down_and_up_again(chart: Cluster) -> None:
-    """3 → 5 as ``kubectl scale`` does it, 5 → 3 as docs/kubernetes.md says, and 5 with the old volumes."""
+    """3 → 5 as ``kubectl scale`` does it, 5 → 3 as docs/operations/kubernetes.md says, and 5 with the old
+    volumes.
+    """
     chart.start(0, 1, 2)
     chart.ready()
     assert chart.pods[0].http("/kv/a", "--data-binary", "b")[0] == 200
@@ -262,7 +264,9 @@ def test_scaling_up_down_and_up_again(chart: Cluster) -> None:
 
 
 def test_scaling_to_one_and_back(chart: Cluster) -> None:
-    """docs/kubernetes.md: the last but one is removed while it runs, since one of two is no majority."""
+    """docs/operations/kubernetes.md: the last but one is removed while it runs, since one of two is no
+    majority.
+    """
     chart.start(0, 1, 2)
     chart.ready()
     assert chart.pods[0].http("/kv/a", "--data-binary", "b")[0] == 200

@@ -238,7 +238,7 @@ def kept(namespace: Namespace, count: int, pod: str = f"{SET}-0") -> None:
 
 
 def test_install_test_upgrade_scale_and_uninstall(namespace: Namespace) -> None:
-    """docs/kubernetes.md, as a user goes through it."""
+    """docs/operations/kubernetes.md, as a user goes through it."""
     namespace.install()
     assert namespace.members() == voters(3)
     namespace.helm("test", "kv")

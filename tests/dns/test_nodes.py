@@ -39,7 +39,9 @@ def answers(port: int, name: str) -> list[str] | None:
 
 @contextmanager
 def forwarder(port: int, to: int) -> Iterator[None]:
-    """The distribution's DNS server, which hands on what is below ``consul``, as docs/dns.md says."""
+    """The distribution's DNS server, which hands on what is below ``consul``, as docs/reference/dns.md
+    says.
+    """
     program = shutil.which("dnsmasq", path="/usr/sbin:/usr/bin:/sbin:/bin")
     if program is None:
         pytest.skip("dnsmasq is not installed")

@@ -1,4 +1,4 @@
-"""What must be true after every event, whatever happened before (``docs/rules.md``).
+"""What must be true after every event, whatever happened before (``docs/internals/rules.md``).
 
 ``Invariants`` watches the whole cluster from outside. It is told what each disk holds durably
 (``disk_*``), sees each message leave (``sending``) and looks at a core after each event that touched

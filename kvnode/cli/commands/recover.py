@@ -47,7 +47,7 @@ def recover(
 
     Writes that had not reached this node are lost, even if they were acknowledged. Keys, ACLs and the catalog are
     kept, sessions are destroyed, and fencing tokens continue to rise. If the command is interrupted, run it again.
-    The whole procedure is in docs/disaster-recovery.md.
+    The whole procedure is in docs/operations/disaster-recovery.md.
 
     Examples: kvnode operator recover --data-dir /var/lib/kvnode --dry-run ·
     kvnode operator recover --data-dir /var/lib/kvnode

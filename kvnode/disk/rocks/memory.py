@@ -9,7 +9,7 @@ from typing import Final
 
 _MIB: Final = 1024 * 1024
 NEEDED_BYTES: Final = 512 * _MIB
-"""What a node may need for everything else, with every bound reached: see ``docs/limits.md``."""
+"""What a node may need for everything else, with every bound reached: see ``docs/reference/limits.md``."""
 
 
 def spare_bytes(wanted: int, root: Path = Path("/")) -> int:

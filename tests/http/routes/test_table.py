@@ -13,7 +13,7 @@ from kvnode.http.operations import Request
 from kvnode.http.router import Match, Route, Router
 from tests.http.conftest import Node, Start
 
-DOCS = Path(__file__).parents[3] / "docs" / "http.md"
+DOCS = Path(__file__).parents[3] / "docs/reference/api.md"
 
 
 async def nothing(request: Request) -> Response:
