@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.permissions import Need, judge_operations, visible, with_hidden_ranges
@@ -36,8 +36,15 @@ from kvnode.store.encoding.catalog import (
     decode_service,
 )
 from kvnode.store.encoding.history import decode_change_key, decode_revision_key
-from kvnode.store.encoding.records import SESSION_ID_CHARACTERS, KVPair, decode_session, key_range
-from kvnode.store.engine import Engine, EngineSnapshot, Row, Rows, Source
+from kvnode.store.encoding.records import (
+    SESSION_ID_CHARACTERS,
+    KVPair,
+    Meta,
+    decode_session,
+    key_range,
+)
+from kvnode.store.engine import EngineSnapshot, ReadableEngine, Row, Rows, Source
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import TxnOutcome
 from kvnode.store.store import Store
 from kvnode.store.view import View
@@ -251,22 +258,29 @@ class _Engine:
         return _Snapshot(self._store.engine.snapshot(), self._authorizer)
 
 
-class SeenStore(Store):
+class SeenStore(ReadableStore):
     """The store through the eyes of one token. For reads alone."""
 
-    __slots__ = ("_authorizer", "_whole")
+    __slots__ = ("_authorizer", "_whole", "engine")
+
+    engine: ReadableEngine
 
     def __init__(self, whole: Store, authorizer: Authorizer, viewer: str) -> None:
         """Look at a store; ``viewer`` is who looks."""
+        super().__init__(viewer)
         self._whole = whole
         self._authorizer = authorizer
-        self.engine = cast("Engine", _Engine(whole, authorizer))
-        self.viewer = viewer
+        self.engine = _Engine(whole, authorizer)
 
-    def __getattr__(self, name: str) -> Any:
-        """Take the rest from the store as it is by then; ``_meta`` without the number of keys."""
-        value = getattr(self._whole, name)
-        return value._replace(count=UNKNOWN) if name == "_meta" else value
+    @property
+    def _meta(self) -> Meta:
+        """The store's current meta record, without the key count, which would reveal hidden keys."""
+        return self._whole.meta._replace(count=UNKNOWN)
+
+    @property
+    def restored_index(self) -> int:
+        """The index of the last restore, or 0."""
+        return self._whole.restored_index
 
     def _ask(self, key: bytes) -> None:
         if not self._authorizer.allows("key", Access.READ, key):
@@ -341,19 +355,19 @@ class SeenStore(Store):
         return super().as_of(key, index)
 
 
-def _authorizer_of(source: Store | View) -> Authorizer | None:
+def _authorizer_of(source: ReadableStore | View) -> Authorizer | None:
     if isinstance(source, SeenStore):
         return source._authorizer
     return source.authorizer if isinstance(source, _View) else None
 
 
-def may_see(source: Store | View, need: Need) -> bool:
+def may_see(source: ReadableStore | View, need: Need) -> bool:
     """Whether the token behind a store or view has a permission. Always true without ACLs."""
     authorizer = _authorizer_of(source)
     return authorizer is None or need.is_met(authorizer)
 
 
-def reads_any_below(source: Store | View, prefix: bytes) -> bool:
+def reads_any_below(source: ReadableStore | View, prefix: bytes) -> bool:
     """Whether the token behind a store or view may read some key under a prefix, by its rules alone."""
     authorizer = _authorizer_of(source)
     return authorizer is None or authorizer.reads_any_below(prefix)
@@ -364,14 +378,14 @@ def unreadable_prefix(prefix: bytes) -> PermissionDenied:
     return PermissionDenied(lacks=str(Need("key", Access.READ, prefix, below=True)))
 
 
-def unfiltered_registry(source: Store | View) -> Registry:
+def unfiltered_registry(source: ReadableStore | View) -> Registry:
     """Return the whole catalog behind a store or view. The caller must authorize what it reveals."""
     if isinstance(source, SeenStore):
         return source._whole.registry()
     return (source.unfiltered() if isinstance(source, _View) else source).registry()
 
 
-def judge(store: Store, needs: Iterable[Need]) -> None:
+def judge(store: ReadableStore, needs: Iterable[Need]) -> None:
     """Refuse what the owner of a store's view may not do.
 
     Raises:
@@ -382,7 +396,7 @@ def judge(store: Store, needs: Iterable[Need]) -> None:
             need.judge(store._authorizer)
 
 
-def judge_transaction(store: Store, command: Txn) -> None:
+def judge_transaction(store: ReadableStore, command: Txn) -> None:
     """The same for a transaction that is evaluated.
 
     Raises:

@@ -21,8 +21,8 @@ from kvnode.store.commands.kv_extra import KvAdd, KvCopy
 from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Check, Node, Record, Service, fold, service_key
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import TxnOutcome
-from kvnode.store.store import Store
 
 
 class Need(NamedTuple):
@@ -58,21 +58,21 @@ class Need(NamedTuple):
         return f"{self.resource}:{self.access.name.lower()}{where}"
 
 
-Needs = Callable[[Any, Store], Iterator[Need]]
+Needs = Callable[[Any, ReadableStore], Iterator[Need]]
 _Owners = Callable[[], list[Node]]
 """Returns the nodes with the ids that a command names. It looks at all nodes, so it is asked only if need be.
 """
 
 
-def _key(command: Any, _: Store) -> Iterator[Need]:
+def _key(command: Any, _: ReadableStore) -> Iterator[Need]:
     yield Need("key", Access.WRITE, command.key)
 
 
-def _tree(command: KvDeleteTree, _: Store) -> Iterator[Need]:
+def _tree(command: KvDeleteTree, _: ReadableStore) -> Iterator[Need]:
     yield Need("key", Access.WRITE, command.prefix, below=True)
 
 
-def _copy(command: KvCopy, _: Store) -> Iterator[Need]:
+def _copy(command: KvCopy, _: ReadableStore) -> Iterator[Need]:
     """Require read on the source, or write for a move, and write on the target."""
     if command.tree:  # the copy reveals the names of the keys
         yield Need("key", Access.LIST, command.source)
@@ -81,13 +81,15 @@ def _copy(command: KvCopy, _: Store) -> Iterator[Need]:
     yield Need("key", Access.WRITE, command.target, below=command.tree)
 
 
-def _session(command: SessionDestroy, store: Store) -> Iterator[Need]:
+def _session(command: SessionDestroy, store: ReadableStore) -> Iterator[Need]:
     session = store.session(command.session_id)
     if session is not None:
         yield Need("session", Access.WRITE, session.node.encode())
 
 
-def _register(command: Register, store: Store, owners: _Owners | None = None) -> Iterator[Need]:
+def _register(
+    command: Register, store: ReadableStore, owners: _Owners | None = None
+) -> Iterator[Need]:
     """Write what is registered, and what it replaces."""
     registry = Registry(store.engine)
     yield from _set_node(command, registry, owners)
@@ -139,7 +141,7 @@ def _of_check(registry: Registry, check: Check) -> Need:
     return _of_node(check.node)
 
 
-def _deregister(command: Deregister, store: Store) -> Iterator[Need]:
+def _deregister(command: Deregister, store: ReadableStore) -> Iterator[Need]:
     registry = Registry(store.engine)
     if command.service_id:
         service = registry.service(command.node, command.service_id)
@@ -155,7 +157,7 @@ def _deregister(command: Deregister, store: Store) -> Iterator[Need]:
     yield _of_node(command.node if node is None else node.name)
 
 
-def _update_check(command: UpdateCheck, store: Store) -> Iterator[Need]:
+def _update_check(command: UpdateCheck, store: ReadableStore) -> Iterator[Need]:
     registry = Registry(store.engine)
     check = registry.check(command.node, command.check_id)
     yield _of_node(command.node) if check is None else _of_check(registry, check)
@@ -177,7 +179,7 @@ NEEDS: Final[dict[type[Command], Needs]] = {
 """By class of command; of a transaction see ``judge_operations``. What is not here is not for clients."""
 
 
-def rests_on_records(command: Command, store: Store) -> bool:
+def rests_on_records(command: Command, store: ReadableStore) -> bool:
     """Whether it depends on what is registered what is needed: this node may not know the newest yet."""
     if isinstance(command, Txn):
         return any(op.record is not None and op.verb in WRITING_VERBS for op in command.ops)
@@ -186,7 +188,7 @@ def rests_on_records(command: Command, store: Store) -> bool:
     return isinstance(command, (Register, Deregister, UpdateCheck))
 
 
-def result_if_absent(authorizer: Authorizer, command: Command, store: Store) -> bool | None:
+def result_if_absent(authorizer: Authorizer, command: Command, store: ReadableStore) -> bool | None:
     """Return the result of deregistering or updating a service or check that does not exist.
 
     Proposing such a command needs ``node:write``, because the ID could be registered before it is applied. A
@@ -216,7 +218,7 @@ class OperationsDenied(PermissionDenied):
         self.positions = tuple(missing)
 
 
-def judge_operations(authorizer: Authorizer, command: Txn, store: Store) -> list[Need]:
+def judge_operations(authorizer: Authorizer, command: Txn, store: ReadableStore) -> list[Need]:
     """Authorize a transaction, and return the permissions that it uses.
 
     ``get-tree`` needs no read permission, because it skips hidden keys (``with_hidden_ranges``).
@@ -272,7 +274,7 @@ def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
 
 
 def _of_operation(
-    op: TxnOp, store: Store, set_before: set[bytes], owners: _Owners
+    op: TxnOp, store: ReadableStore, set_before: set[bytes], owners: _Owners
 ) -> Iterator[Need]:
     """``set_before``: raw keys of services that earlier operations write; it is added to."""
     if op.record is None:

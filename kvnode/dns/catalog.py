@@ -17,7 +17,7 @@ from kvnode.errors import KvnodeError
 from kvnode.scheduling.budget import Share
 from kvnode.store.catalog_reads import Instance, Registry
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Node
-from kvnode.store.store import Moment, Store
+from kvnode.store.readable import Moment, ReadableStore
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -116,12 +116,12 @@ class Catalog:
         self._share = Share(_TURN_S, at_least=_BEGUN_MIN)
         self._later = Share(_TURN_S)
         """For what goes on."""
-        self._store: Store | None = None
+        self._store: ReadableStore | None = None
         self._moment: Moment | None = None
         self._version = -1
         self._registry: Registry | None = None
 
-    def look_at(self, store: Store) -> None:
+    def look_at(self, store: ReadableStore) -> None:
         """Read from this store from now on."""
         if store is not self._store:  # other access rules show another one
             self.forget()

@@ -23,7 +23,7 @@ from kvnode.errors import KvnodeError
 from kvnode.net.addresses import listen_hosts
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.scheduling.budget import Share
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 
 _LOG = structlog.get_logger("kvnode.dns")
 _QUESTIONS_MAX: Final = 4_000
@@ -45,7 +45,7 @@ class DnsServer:
     """One node's DNS port. ``start``, then ``close``."""
 
     def __init__(
-        self, replica: ReplicaFacade, settings: DnsSettings, visible: Callable[[], Store]
+        self, replica: ReplicaFacade, settings: DnsSettings, visible: Callable[[], ReadableStore]
     ) -> None:
         """Make a server that does not listen yet.
 

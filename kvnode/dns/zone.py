@@ -18,7 +18,7 @@ from kvnode.dns.truncation import Item, Limits, choose
 from kvnode.dns.wire import Question, Record, Reply, encode_name
 from kvnode.store.catalog_reads import Instance
 from kvnode.store.encoding.catalog import MEMBER_SERVICE, PASSING, WARNING, Node
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 from kvnode.text.decoding import parse_duration_s
 
 _KINDS: Final = frozenset({"service", "connect", "ingress", "node", "query", "addr"})
@@ -94,7 +94,7 @@ class Zone:
     # -- questions ------------------------------------------------------------------------------------
 
     def answer(
-        self, question: Question, store: Store, known: Known | None, *, is_tcp: bool
+        self, question: Question, store: ReadableStore, known: Known | None, *, is_tcp: bool
     ) -> Reply:
         """Answer a question for a name of the cluster.
 
@@ -145,7 +145,7 @@ class Zone:
             return reply._replace(authority=[self._soa()])
         return reply
 
-    def reverse(self, question: Question, store: Store) -> Reply | None:
+    def reverse(self, question: Question, store: ReadableStore) -> Reply | None:
         """Answer a question for the name of an address; None: nobody here has it.
 
         Raises:

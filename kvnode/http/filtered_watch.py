@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.http.operations import ChangedSince, Listing, Watch
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 
 
 def filtered_watch(access: AccessControl, secret: str, watch: Watch) -> Watch:
     """Return a watch that wakes on every change, but reports only changes that the token may read."""
 
-    def has_news(_unfiltered: Store, changed_since: ChangedSince) -> bool | Listing:
+    def has_news(_unfiltered: ReadableStore, changed_since: ChangedSince) -> bool | Listing:
         store = access.store(secret)
 
         def visibly_changed_since(index: int, prefix: bytes) -> bool | None:

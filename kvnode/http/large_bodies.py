@@ -15,7 +15,7 @@ from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
 from kvnode.http.operations import Request
 from kvnode.http.route_permissions import Needs
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 
 LARGE_BODY_BYTES: Final = 16 * 1024
 
@@ -33,7 +33,7 @@ def if_large(access: Access, *resources: str) -> Needs:
     """Require ``access`` to some name of one of the resource types if the body is large."""
     need = _AnyName("|".join(resources), access)
 
-    def needs(request: Request, _store: Store) -> Iterator[Need]:
+    def needs(request: Request, _store: ReadableStore) -> Iterator[Need]:
         if len(request.body) > LARGE_BODY_BYTES:
             yield need
 

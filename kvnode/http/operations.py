@@ -22,11 +22,11 @@ from kvnode.replica.facade import ReadView, ReplicaFacade
 from kvnode.replica.watches import Watches
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
-from kvnode.store.store import Store
 
 
-def _no_store() -> Store:
+def _no_store() -> ReadableStore:
     raise AssertionError("the runner gives each request a store")
 
 
@@ -47,7 +47,7 @@ class Request(NamedTuple):
     """What follows the route's path, when that ends with a slash: a key, an id or a name."""
     secret: str = ""
     """Of the token that it shows; empty: of none, or nobody asks for it."""
-    store: Callable[[], Store] = _no_store
+    store: Callable[[], ReadableStore] = _no_store
     """Gives the store as the sender may see it at that moment; for routes that read it by themselves."""
     address: str = ""
     """The client's IP address."""
@@ -87,7 +87,7 @@ class Watch(NamedTuple):
     """``KEYS``, ``SESSIONS``, ``REGISTRY`` or ``EVENTS``."""
     key: bytes
     is_prefix: bool
-    has_news: Callable[[Store, ChangedSince], bool | Listing]
+    has_news: Callable[[ReadableStore, ChangedSince], bool | Listing]
     """Whether there is something that the client does not know. Called when the store may be read. Where that
     takes long to find out, a list: there is, if its index is above the client's."""
     patient: bool = False
@@ -120,7 +120,7 @@ class Listing(NamedTuple):
 
     wanted: Question
     answer: Callable[[Listed], Found | Response] = _as_listed
-    store: Store | None = None
+    store: ReadableStore | None = None
     """Where to read; None: what the sender may see."""
 
 
@@ -133,7 +133,9 @@ class Read:
     def __init__(
         self,
         options: Options,
-        answer: Callable[[Store, ReadView, Options], Found | Listing | Response | Operation],
+        answer: Callable[
+            [ReadableStore, ReadView, Options], Found | Listing | Response | Operation
+        ],
         watch: Watch | None = None,
         v1: bool = True,
     ) -> None:

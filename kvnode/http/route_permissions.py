@@ -11,17 +11,17 @@ from collections.abc import Callable, Iterable
 from kvnode.acl.permissions import Need
 from kvnode.acl.rules import Access
 from kvnode.http.operations import Request
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 
-Needs = Callable[[Request, Store], Iterable[Need]]
+Needs = Callable[[Request, ReadableStore], Iterable[Need]]
 
 
-def by_data(_request: Request, _store: Store) -> Iterable[Need]:
+def by_data(_request: Request, _store: ReadableStore) -> Iterable[Need]:
     """Need nothing else: everything that is read or written goes through the store."""
     return ()
 
 
-def anybody(_request: Request, _store: Store) -> Iterable[Need]:
+def anybody(_request: Request, _store: ReadableStore) -> Iterable[Need]:
     """Need nothing: the answer tells nothing that is worth protecting."""
     return ()
 

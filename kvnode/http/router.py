@@ -17,7 +17,7 @@ from kvnode.http.messages import VARY, Response, own_text, text
 from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 
 Handler = Callable[[Request], Operation | Response | Coroutine[Any, Any, Response | Stream]]
 """Says what a request asks for, or answers it. Only what takes several steps is awaited."""
@@ -44,7 +44,7 @@ class Route(NamedTuple):
     """The body is a value: bounded by ``value_bytes_max``, and refused with Consul's text."""
     upload: bool = False
     """The body goes to a file (``Request.upload``), bounded by ``upload_bytes_max``."""
-    needs: Callable[[Request, Store], Iterable[Need]] | None = None
+    needs: Callable[[Request, ReadableStore], Iterable[Need]] | None = None
     """What the access rules must allow, beside the data that is read and written. Every route says it."""
     summary: str = ""
     """For ``/openapi.json`` and the manual; empty: the first line of the handler's docstring."""

@@ -41,8 +41,8 @@ from kvnode.scheduling.budget import Backlog
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Refused, TxnOutcome
-from kvnode.store.store import Store
 
 _SNAPSHOT_ROUTE: Final = "/v1/snapshot"
 
@@ -153,7 +153,7 @@ class Runner:
             if parked is not None:
                 self.cancel(parked)
 
-    def _store(self, secret: str) -> Store:
+    def _store(self, secret: str) -> ReadableStore:
         """Return the store, filtered by the current ACLs of a token."""
         return self._replica.store if self._access is None else self._access.store(secret)
 
@@ -200,8 +200,14 @@ class Runner:
         return Read(read.options, answer, read.watch, read.v1)
 
     def _answer_if_allowed(
-        self, route: Route, request: Request, read: Read, store: Store, view: ReadView, options: Options
-    ) -> Any:  # fmt: skip
+        self,
+        route: Route,
+        request: Request,
+        read: Read,
+        store: ReadableStore,
+        view: ReadView,
+        options: Options,
+    ) -> Any:
         assert route.needs is not None, "it was judged"
         judge(store, route.needs(request, self._replica.store))
         found = read.answer(store, view, options)

@@ -84,10 +84,8 @@ class Prepared(Protocol):
         ...
 
 
-class Engine(Protocol):
-    """An ordered map of bytes. Keys are not empty, and do not begin with eight bytes of 0xff, where an
-    engine may keep records of its own. Owned by one thread except where stated.
-    """
+class ReadableEngine(Protocol):
+    """The read-only part of ``Engine``."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value, or None. Sees every batch written before."""
@@ -100,6 +98,16 @@ class Engine(Protocol):
         write is made; callers page instead of holding it.
         """
         ...
+
+    def snapshot(self) -> EngineSnapshot:
+        """Open a consistent view of this moment, cheap; may be read in another thread."""
+        ...
+
+
+class Engine(ReadableEngine, Protocol):
+    """An ordered map of bytes. Keys are not empty, and do not begin with eight bytes of 0xff, where an
+    engine may keep records of its own. Owned by one thread except where stated.
+    """
 
     def write(self, batch: Sequence[Write]) -> None:
         """Apply all writes in order, atomically: a crash keeps all of them or none.
@@ -136,10 +144,6 @@ class Engine(Protocol):
         Raises:
             DiskFailed: Never retry.
         """
-        ...
-
-    def snapshot(self) -> EngineSnapshot:
-        """Open a consistent view of this moment, cheap; may be read in another thread."""
         ...
 
     def close(self) -> None:

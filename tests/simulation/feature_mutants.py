@@ -25,8 +25,8 @@ from kvnode.store.commands.table import HANDLERS
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding.catalog import Check
 from kvnode.store.encoding.records import KV, decode_key, key_range
+from kvnode.store.readable import Moment
 from kvnode.store.results import Result
-from kvnode.store.store import Moment
 from kvnode.store.view import View
 from tests.simulation.mutant import Mutant, replacing
 

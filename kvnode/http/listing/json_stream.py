@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.errors import BadRequest
 from kvnode.http.messages import dump_json, indented, prettify
-from kvnode.store.store import Moment, Store
+from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
 
@@ -134,7 +134,7 @@ class Document:
     read: Callable[[View], tuple[int, Items]] = field(compare=False)
     """Begins to read; returns the index of the read, too."""
     pretty: bool = False
-    moment: Callable[[Store], Moment] = field(default=attrgetter("moment"), compare=False)
+    moment: Callable[[ReadableStore], Moment] = field(default=attrgetter("moment"), compare=False)
     """See ``lists.Question``."""
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:

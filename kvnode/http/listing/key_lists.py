@@ -12,7 +12,7 @@ from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import json_string
 from kvnode.store.encoding.records import decode_key, ttl_of
 from kvnode.store.paging import Page
-from kvnode.store.store import Moment, Store
+from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View, Visitor
 
 Encoder = Callable[[bytes, bytes], bytes]
@@ -39,7 +39,7 @@ class Wanted(NamedTuple):
     counted: bool = False
     """Of the page, only how many names it has."""
 
-    def moment(self, store: Store) -> Moment:
+    def moment(self, store: ReadableStore) -> Moment:
         """See ``lists.Question``: any write may change a list of keys."""
         return store.moment
 
@@ -99,7 +99,7 @@ class IndexOf(NamedTuple):
 
     prefix: bytes
 
-    def moment(self, store: Store) -> Moment:
+    def moment(self, store: ReadableStore) -> Moment:
         """See ``lists.Question``."""
         return store.moment
 

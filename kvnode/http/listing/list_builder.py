@@ -21,7 +21,7 @@ from kvnode.http.listing.json_stream import Body
 from kvnode.http.listing.response_cache import Shared
 from kvnode.ports import Scheduler
 from kvnode.scheduling.budget import Share
-from kvnode.store.store import Moment, Store
+from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
 _STEPS_BYTES = 256 * 1024
@@ -47,7 +47,7 @@ class Listed(NamedTuple):
 class Question(Protocol):
     """What is to be read, and how it is written down. Equal ones have equal answers at one moment."""
 
-    def moment(self, store: Store) -> Moment:
+    def moment(self, store: ReadableStore) -> Moment:
         """Return the moment of the rows that are read: others may change, and the answer still holds."""
         ...
 
@@ -60,7 +60,7 @@ class Question(Protocol):
     def __hash__(self) -> int: ...
 
 
-_Waiting = tuple[Callable[[], Store], Question, list[Done]]
+_Waiting = tuple[Callable[[], ReadableStore], Question, list[Done]]
 """A list that begins later: what gives the store then, what is asked, and by whom."""
 
 
@@ -84,7 +84,11 @@ class Lists:
         """Lists, long or short, that came when the share of a turn was used up."""
 
     def build(
-        self, store: Store, wanted: Question, done: Done, find: Callable[[], Store] | None = None
+        self,
+        store: ReadableStore,
+        wanted: Question,
+        done: Done,
+        find: Callable[[], ReadableStore] | None = None,
     ) -> None:
         """Build a list of this moment; ``done`` is called now when it is short, else later.
 
@@ -102,7 +106,7 @@ class Lists:
             self._loop.call_soon(self._begin_due)
         self._late.append((find, wanted, dones))
 
-    def _joins(self, store: Store, wanted: Question, dones: list[Done]) -> bool:
+    def _joins(self, store: ReadableStore, wanted: Question, dones: list[Done]) -> bool:
         """Share the same list with others, if it is finished, waits or is under way."""
         moment = wanted.moment(store)
         listed: Listed | None = self._finished[moment.rows].find(moment, wanted)
@@ -147,7 +151,7 @@ class Lists:
             if self._is_any_due():
                 self._loop.call_soon(self._begin_due)
 
-    def _begin(self, job: _Job, find: Callable[[], Store]) -> None:
+    def _begin(self, job: _Job, find: Callable[[], ReadableStore]) -> None:
         if job.advance(self._settings.list_turn_s):
             self._deliver(job)
         elif self._has_place():
@@ -188,7 +192,7 @@ class _Job:
     """One answer under way."""
 
     def __init__(
-        self, store: Store, wanted: Question, settings: HttpSettings, dones: list[Done]
+        self, store: ReadableStore, wanted: Question, settings: HttpSettings, dones: list[Done]
     ) -> None:
         self.at = wanted.moment(store)
         self.view: View = store.view()

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Any
 
-from kvnode.store.store import Moment
+from kvnode.store.readable import Moment
 
 BYTES_MAX = 4 * 1024 * 1024
 """Kept at a time. Whatever is longer is made anew for each who asks."""

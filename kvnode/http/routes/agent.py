@@ -41,7 +41,7 @@ from kvnode.raft.types import Index
 from kvnode.replica.facade import MemberStatus, Status
 from kvnode.replica.futures import wait_for
 from kvnode.store.encoding.catalog import MEMBER_CHECK, MEMBER_SERVICE
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 BUILD_DATE: Final = "1970-01-01T00:00:00Z"
@@ -195,7 +195,7 @@ class AgentRoutes:
         wanted = parse_filter(expression, MEMBER) if expression else None
         suffix = f".{self._settings.datacenter}" if "wan" in options.values else ""
 
-        def list_them(store: Store, *_: object) -> Response:
+        def list_them(store: ReadableStore, *_: object) -> Response:
             listed = []
             for member in self._replica.status().members:
                 shown = self._member(member)

@@ -27,7 +27,7 @@ from kvnode.store.encoding.catalog import (
     Service,
     fold,
 )
-from kvnode.store.store import Moment, Store
+from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
 _MAINTENANCE: Final = "maintenance"
@@ -51,14 +51,16 @@ def _is_own(service: Service) -> bool:
     return fold(service.service_id) != fold(MEMBER_SERVICE)
 
 
-def service_needs(node: str, access: Access, request: Request, store: Store) -> Iterator[Need]:
+def service_needs(
+    node: str, access: Access, request: Request, store: ReadableStore
+) -> Iterator[Need]:
     """Require access to the service whose ID is in the path, so that it is not reported as missing."""
     found = store.registry().service(node, request.rest.decode("utf-8", "surrogateescape"))
     if found is not None:
         yield Need("service", access, found.name.encode())
 
 
-def name_needs(request: Request, _store: Store) -> Iterator[Need]:
+def name_needs(request: Request, _store: ReadableStore) -> Iterator[Need]:
     """Require read on the service whose name is in the path."""
     yield Need("service", Access.READ, request.rest)
 
@@ -151,7 +153,7 @@ class _HealthOfName(NamedTuple):
 
     asked: Asked
 
-    def moment(self, store: Store) -> Moment:
+    def moment(self, store: ReadableStore) -> Moment:
         return store.moment
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:

@@ -44,7 +44,7 @@ from kvnode.store.encoding.catalog import (
     Node,
     fold,
 )
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 
@@ -382,10 +382,10 @@ class CatalogRoutes:
             watch = Watch(REGISTRY, key, not key, has_news, patient=True)
         return Read(options, partial(self._look, asked), watch)
 
-    def _has_news(self, asked: Asked, index: int, store: Store, _: object) -> bool:
+    def _has_news(self, asked: Asked, index: int, store: ReadableStore, _: object) -> bool:
         return self._index(asked, store) > index
 
-    def _index(self, asked: Asked, store: Store) -> int:
+    def _index(self, asked: Asked, store: ReadableStore) -> int:
         """Return the read's index; it is looked for once in each state, however many wait for it to rise."""
         question = (asked.kind.index_of, asked.name, asked.node_meta)
         index: int | None = self._shared.find(store.moment, question)
@@ -394,7 +394,9 @@ class CatalogRoutes:
             self._shared.keep(store.moment, question, index, 0)
         return index
 
-    def _look(self, asked: Asked, _store: Store, view: ReadView, options: Options) -> Listing:
+    def _look(
+        self, asked: Asked, _store: ReadableStore, view: ReadView, options: Options
+    ) -> Listing:
         filtered = (options.first("filter"), options.first("peer"))
         question = (asked.kind.answer, asked[1:-1], filtered)
         head = JSON_TYPE

@@ -31,7 +31,7 @@ from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
 from kvnode.store.catalog_reads import Registry
 from kvnode.store.commands.cluster import Event, EventFire
-from kvnode.store.store import Moment, Store
+from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
 STEPS_AT_ONCE: Final = 1000
@@ -107,7 +107,7 @@ class EventRoutes:
         options = request.options.judged()
         name = options.first("name") or ""
 
-        def look(store: Store, *_: object) -> Listing:
+        def look(store: ReadableStore, *_: object) -> Listing:
             wanted = self._wanted(name, store)
 
             def answer(listed: Listed) -> Found:
@@ -118,7 +118,7 @@ class EventRoutes:
 
             return Listing(wanted, answer)
 
-        def has_news(store: Store, _: object) -> bool:
+        def has_news(store: ReadableStore, _: object) -> bool:
             wanted = self._wanted(name, store)
             index = wanted.index_at_once(store)
             if index is None:
@@ -130,7 +130,7 @@ class EventRoutes:
         watch = Watch(EVENTS, b"", True, has_news, patient=True) if options.index else None
         return Read(options, look, watch)
 
-    def _wanted(self, name: str, store: Store) -> _Wanted:
+    def _wanted(self, name: str, store: ReadableStore) -> _Wanted:
         events = [event for event in store.events() if not name or event.name == name]
         return _Wanted(self._settings.node_name, tuple(events))
 
@@ -147,7 +147,7 @@ class _Wanted:
         """The id of the last one, whoever it is meant for."""
         return self.events[-1].event_id if self.events else ""
 
-    def moment(self, store: Store) -> Moment:
+    def moment(self, store: ReadableStore) -> Moment:
         fired = [event.fired_at for event in store.events()[-1:]]
         return Moment(max([store.registry().newest_index(), *fired]), store.viewer, "events")
 
@@ -165,7 +165,7 @@ class _Wanted:
 
         return body, steps()
 
-    def index_at_once(self, store: Store) -> int | None:
+    def index_at_once(self, store: ReadableStore) -> int | None:
         """Return the index of the list; None: it takes too long to find out."""
         with closing(store.view()) as view:
             steps = _meant(reversed(self.events), self.node, unfiltered_registry(view))

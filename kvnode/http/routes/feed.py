@@ -53,7 +53,7 @@ from kvnode.replica.futures import wait_for
 from kvnode.scheduling.budget import Share
 from kvnode.store.commands.history import Change, Position, check_known
 from kvnode.store.encoding.records import decode_key
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 
 _PARAMETERS: Final = (
     Parameter("index", "Go on behind this index; absent: from now on.", NUMBER),
@@ -156,7 +156,7 @@ class Feeds:
         head = EVENT_STREAM_HEAD + b"X-Kvnode-Index: %d\r\n" % feed.position.index
         return Stream(200, head, feed.chunks(), endless=True)
 
-    def read(self, store: Store, since: Position, prefix: bytes) -> Part:
+    def read(self, store: ReadableStore, since: Position, prefix: bytes) -> Part:
         """Return what comes after a position, from the window or from whoever saw the same.
 
         Raises:
@@ -240,7 +240,7 @@ class Feeds:
         return await asyncio.shield(self._confirming)
 
 
-def _authorized_store(current: Callable[[], Store], prefix: bytes) -> Store:
+def _authorized_store(current: Callable[[], ReadableStore], prefix: bytes) -> ReadableStore:
     """Return the store for the next read of a feed, which reveals the same key names as a list.
 
     Raises:
@@ -279,7 +279,7 @@ class _Feed:
     """One reader's place in the window."""
 
     def __init__(
-        self, feeds: Feeds, store: Callable[[], Store], prefix: bytes, point: Point | None
+        self, feeds: Feeds, store: Callable[[], ReadableStore], prefix: bytes, point: Point | None
     ) -> None:
         self._feeds = feeds
         self._store = store

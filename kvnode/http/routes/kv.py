@@ -59,8 +59,8 @@ from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, PutMode
 from kvnode.store.encoding.records import named
 from kvnode.store.paging import Page
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
-from kvnode.store.store import Store
 
 V1_PREFIX: Final = b"/v1/kv/"
 OWN_PREFIX: Final = b"/kv/"
@@ -297,7 +297,7 @@ def _watch(key: bytes, options: Options, *, is_list: bool) -> Watch:
 
 
 def _has_news(
-    key: bytes, index: int, is_list: bool, store: Store, changed_since: ChangedSince
+    key: bytes, index: int, is_list: bool, store: ReadableStore, changed_since: ChangedSince
 ) -> bool | Listing:
     if index >= store.kv_index():
         return False
@@ -312,13 +312,13 @@ def _has_news(
 
 def _reader(
     key: bytes, v1: bool, raw: bool, as_of: int | None
-) -> Callable[[Store, ReadView, Options], Found]:
+) -> Callable[[ReadableStore, ReadView, Options], Found]:
     """No ``partial``, here and for writes: compiled, that takes three times as long."""
     return lambda store, _view, options: _one(key, v1, raw, as_of, store, options)
 
 
 def _one(
-    key: bytes, v1: bool, raw: bool, as_of: int | None, store: Store, options: Options
+    key: bytes, v1: bool, raw: bool, as_of: int | None, store: ReadableStore, options: Options
 ) -> Found:
     """Read one key; ``raw``: the value alone."""
     pair = store.get(key) if as_of is None else store.as_of(key, as_of)
@@ -341,7 +341,9 @@ def _one(
     return Found(index, body, JSON_TYPE + head)
 
 
-def _past(key: bytes, v1: bool, limit: int, store: Store, _: ReadView, _options: Options) -> Found:
+def _past(
+    key: bytes, v1: bool, limit: int, store: ReadableStore, _: ReadView, _options: Options
+) -> Found:
     """Answer with a key's newest revisions; 404: nothing is known of such a key."""
     revisions = store.history(key, limit=limit, bytes_max=kv_extra.HISTORY_BYTES_MAX)
     head = b"X-Kvnode-Oldest-Index: %d\r\n" % store.history_floor()
@@ -355,7 +357,7 @@ def _past(key: bytes, v1: bool, limit: int, store: Store, _: ReadView, _options:
 
 def _list(
     key: bytes, v1: bool, cut: bytes | None, page: Page | None,
-    _store: Store, _view: ReadView, options: Options,
+    _store: ReadableStore, _view: ReadView, options: Options,
 ) -> Listing:  # fmt: skip
     """List what is under a prefix; ``cut``: names, cut behind this; None: entries."""
     values = options.values

@@ -37,7 +37,7 @@ from kvnode.replica.facade import (
 )
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import AutopilotSet
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 READMIT_S_MAX: Final = 3600
@@ -194,7 +194,7 @@ class OperatorRoutes:
     def autopilot(self, request: Request) -> Read:
         """Read how the leader looks after the members."""
 
-        def answer(_store: Store, _view: ReadView, options: Options) -> Response:
+        def answer(_store: ReadableStore, _view: ReadView, options: Options) -> Response:
             found = self._replica.autopilot_configuration()
             document: dict[str, Any] = dict(zip(_AUTOPILOT_MEMBERS, found, strict=True))
             for name in ("LastContactThreshold", "ServerStabilizationTime"):
@@ -303,7 +303,7 @@ class OperatorRoutes:
             }
             return json_answer(document)
 
-        def look(_store: Store, _view: ReadView, options: Options) -> Listing:
+        def look(_store: ReadableStore, _view: ReadView, options: Options) -> Listing:
             return Listing(Document("usage", _count_usage), partial(answer, options))
 
         return Read(request.options.judged(), look)

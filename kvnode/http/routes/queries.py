@@ -43,8 +43,8 @@ from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.catalog_reads import Instance
 from kvnode.store.commands.acl import read_query_index
-from kvnode.store.engine import Engine
-from kvnode.store.store import Store
+from kvnode.store.engine import Engine, ReadableEngine
+from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 _WRITE: Final = (PRETTY, DC)
@@ -222,7 +222,7 @@ def _limit_of(text: str) -> int:
     return int(text or 0)
 
 
-def _find(engine: Engine, text: str, verb: str) -> Query | None:
+def _find(engine: ReadableEngine, text: str, verb: str) -> Query | None:
     try:
         return resolve(engine.get, text) if verb else find_query(engine.get, text)
     except BadRequest as error:
@@ -262,7 +262,7 @@ def _need(get: Get, query: Query, access: Access) -> Need:
     return Need("session", access, b"" if session is None else session.node.encode())
 
 
-def _to_write(request: Request, store: Store) -> Iterator[Need]:
+def _to_write(request: Request, store: ReadableStore) -> Iterator[Need]:
     """Require write access to the stored query and to the one in the body."""
     yield from _TO_PARSE(request, store)
     get = store.engine.get
@@ -273,7 +273,7 @@ def _to_write(request: Request, store: Store) -> Iterator[Need]:
         yield _need(get, read_query(request.body), Access.WRITE)
 
 
-def _to_read(request: Request, store: Store) -> Iterator[Need]:
+def _to_read(request: Request, store: ReadableStore) -> Iterator[Need]:
     """Need nothing to find instances: those are what may be seen."""
     text, verb = _asked(request)
     query = None if verb == "execute" else _find(store.engine, text, verb)

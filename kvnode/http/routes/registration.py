@@ -38,8 +38,8 @@ from kvnode.store.catalog_reads import Registry
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, Check
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
-from kvnode.store.store import Store
 from kvnode.store.view import View
 
 Shown = Callable[[Asked, Registry], Response | Listing]
@@ -119,7 +119,7 @@ class RegistrationRoutes:
     def _local(
         self,
         options: Options,
-        answer: Callable[[Store], Response | Write | Listing],
+        answer: Callable[[ReadableStore], Response | Write | Listing],
         watch: Watch | None = None,
     ) -> Read:
         """Read this node's own state, without a leader, once it has what was written through this node."""
@@ -127,8 +127,8 @@ class RegistrationRoutes:
         return Read(local, partial(self._look, answer), watch)
 
     def _look(
-        self, answer: Callable[[Store], Response | Write | Listing],
-        store: Store, _view: ReadView, options: Options,
+        self, answer: Callable[[ReadableStore], Response | Write | Listing],
+        store: ReadableStore, _view: ReadView, options: Options,
     ) -> Response | Write | Read | Listing:  # fmt: skip
         if store.data_index < self._written and options.consistency is Consistency.STALE:
             return Read(options.fresh(), partial(self._look, answer))
@@ -183,7 +183,7 @@ class RegistrationRoutes:
         watch = None
         if known:
 
-            def has_news(store: Store, _: object) -> bool:
+            def has_news(store: ReadableStore, _: object) -> bool:
                 return agent_lists.is_another(asked, known, store.registry())
 
             watch = Watch(REGISTRY, b"", True, has_news, patient=True)
@@ -294,7 +294,7 @@ class RegistrationRoutes:
             )
             write = self._write(Register(self._node, checks=(check,)))
 
-        def look(store: Store) -> Response | Write:
+        def look(store: ReadableStore) -> Response | Write:
             registry = unfiltered_registry(store)  # the route requires write access
             if service_id and registry.service(self._node, service_id) is None:
                 raise Refusal(404, f"No service registered with ID {quote(service_id)}")

@@ -22,8 +22,8 @@ from kvnode.http.routes import kv
 from kvnode.http.routes.pods import find_pods
 from kvnode.replica.facade import PodValue, ReadView
 from kvnode.replica.futures import wait_for
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
-from kvnode.store.store import Store
 
 _HEAD = TEXT_TYPE + b"X-Content-Type-Options: nosniff\r\n"
 _NOTHING = b"No data posted yet"
@@ -59,7 +59,7 @@ class RootKeyRoutes:
         """Show this node's name and the stored text."""
         return Read(request.options.judged(), self._found, v1=False)
 
-    def _found(self, store: Store, _view: ReadView, _options: Options) -> Found:
+    def _found(self, store: ReadableStore, _view: ReadView, _options: Options) -> Found:
         pair = store.get(self._key)
         value = _NOTHING if pair is None else pair.value
         body = b"You've hit %b\nData stored on this pod: %b\n" % (self._name, value)
@@ -80,5 +80,5 @@ class RootKeyRoutes:
             lines.append(note.encode())
         return Response(200, _HEAD, b"\n".join(lines) + b"\n")
 
-    def _may_read(self, _request: Request, _store: Store) -> Iterable[Need]:
+    def _may_read(self, _request: Request, _store: ReadableStore) -> Iterable[Need]:
         return (Need("key", Access.READ, self._key),)

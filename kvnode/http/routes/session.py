@@ -29,8 +29,8 @@ from kvnode.net.api_error import Refusal
 from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.encoding.validation import is_session_id
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
-from kvnode.store.store import Store
 from kvnode.store.view import View
 
 NODE_CHECK: Final = "serfHealth"
@@ -109,7 +109,7 @@ class SessionRoutes:
         options = request.options.judged()
         session_id, _ = _named(request)
 
-        def look(store: Store, *_: object) -> Found:
+        def look(store: ReadableStore, *_: object) -> Found:
             found = store.session(session_id) if is_session_id(session_id) else None
             body = session_json(found) if found is not None else b""
             return Found(store.session_index(), b"[%b]" % body)
@@ -180,7 +180,7 @@ def _is_known(request: Request, session_id: str) -> bool:
         return False
 
 
-def _owner(request: Request, store: Store) -> Iterator[Need]:
+def _owner(request: Request, store: ReadableStore) -> Iterator[Need]:
     """Whoever renews a session needs to write sessions of its node."""
     session = store.session(request.name.lower())
     if session is not None:

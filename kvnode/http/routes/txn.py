@@ -38,8 +38,8 @@ from kvnode.store.commands.txn import ADDING_VERBS, WRITING_VERBS, Txn, TxnOp, V
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.encoding.records import KVPair
 from kvnode.store.encoding.validation import checker
+from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
-from kvnode.store.store import Moment, Store
 from kvnode.store.view import View
 
 _VERBS: Final = {
@@ -229,7 +229,7 @@ class _Gathered:
         return Read(options.fresh() if self._writes else options.judged(), evaluate)
 
     def _evaluate(
-        self, telling: _Telling, store: Store, view: ReadView, options: Options
+        self, telling: _Telling, store: ReadableStore, view: ReadView, options: Options
     ) -> Response | Listing:
         command = telling.command
         head, tail = VARY + JSON_TYPE, b""
@@ -326,7 +326,7 @@ class _Evaluation:
     def __hash__(self) -> int:
         return id(self)
 
-    def moment(self, store: Store) -> Moment:
+    def moment(self, store: ReadableStore) -> Moment:
         """See ``lists.Question``."""
         return store.moment
 

@@ -20,7 +20,7 @@ from kvnode.http.runner import Runner
 from kvnode.http.server.aiohttp_server import App
 from kvnode.http.server.fast_path import Hub
 from kvnode.http.server.rate_limit import ClientLimits
-from kvnode.store.store import Store
+from kvnode.store.readable import ReadableStore
 from kvnode.tls.listener import Refusal, TlsListener
 from kvnode.tls.plain import PlainListener
 
@@ -107,7 +107,7 @@ class HttpServer:
         self._server: PlainListener | TlsListener | None = None
         self._tls, self._tls_refused = context.tls, context.tls_refused
 
-    def public_store(self) -> Store:
+    def public_store(self) -> ReadableStore:
         """Return the store as DNS clients may see it.
 
         Raises:

@@ -27,7 +27,7 @@ from kvnode.store.encoding.records import (
     split_parts,
 )
 from kvnode.store.encoding.validation import SessionId, Signed, between
-from kvnode.store.engine import Engine
+from kvnode.store.engine import ReadableEngine
 from kvnode.store.results import Result
 
 AUTOPILOT_KEY: Final = PARAMETERS + b"autopilot"
@@ -197,7 +197,7 @@ def fire_event(batch: Batch, index: int, command: EventFire) -> Result:
     return Result(True, index)
 
 
-def read_autopilot(engine: Engine) -> AutopilotConfiguration | None:
+def read_autopilot(engine: ReadableEngine) -> AutopilotConfiguration | None:
     """Return the parameters; None when nobody ever set them."""
     record = engine.get(AUTOPILOT_KEY)
     return None if record is None else decode_autopilot(record)
@@ -215,7 +215,7 @@ def read_backup_time(get: Callable[[bytes], bytes | None]) -> int:
     return 0 if record is None else _BACKUP.decode(BACKUP_KEY, record)[0]
 
 
-def read_events(engine: Engine) -> tuple[Event, ...]:
+def read_events(engine: ReadableEngine) -> tuple[Event, ...]:
     """Return the events that are kept, oldest first."""
     with closing(engine.scan(*key_range(EVENTS, b""))) as rows:
         return tuple([decode_event(raw, record) for raw, record in rows])

@@ -47,7 +47,7 @@ from kvnode.store.encoding.records import (
     key_range,
 )
 from kvnode.store.encoding.validation import Int63
-from kvnode.store.engine import Engine
+from kvnode.store.engine import ReadableEngine
 from kvnode.store.results import Result
 
 FORGOTTEN_MAX: Final = 2000
@@ -164,7 +164,7 @@ def check_known(meta: Meta, index: int) -> None:
 
 
 def changes(
-    engine: Engine,
+    engine: ReadableEngine,
     meta: Meta,
     since: Position,
     prefix: bytes,
@@ -229,7 +229,7 @@ class _Row(NamedTuple):
         return decode_key(KV + self.key, self.record) if self.record else None
 
 
-def _with_news(engine: Engine, rows: list[_Row], bytes_max: int) -> list[Change]:
+def _with_news(engine: ReadableEngine, rows: list[_Row], bytes_max: int) -> list[Change]:
     """Find out what each key became; stop, but not before the first, at ``bytes_max`` of values."""
     following: dict[bytes, _Row] = {}
     next_rows: list[_Row | None] = []
@@ -248,7 +248,7 @@ def _with_news(engine: Engine, rows: list[_Row], bytes_max: int) -> list[Change]
     return told
 
 
-def _became(engine: Engine, key: bytes, index: int) -> KVPair | None:
+def _became(engine: ReadableEngine, key: bytes, index: int) -> KVPair | None:
     """Return what a key was after its change at ``index``."""
     record = engine.get(KV + key)
     pair = None if record is None else decode_key(KV + key, record)
@@ -263,14 +263,14 @@ def _became(engine: Engine, key: bytes, index: int) -> KVPair | None:
     return decode_key(KV + key, record) if record else None
 
 
-def _revision(engine: Engine, key: bytes, index: int) -> tuple[int, bytes]:
+def _revision(engine: ReadableEngine, key: bytes, index: int) -> tuple[int, bytes]:
     """Return what changed a key at ``index``, and its record before."""
     raw = revision_key(key, index)
     row = engine.get(raw)
     return decode_revision(raw, row if row is not None else b"")
 
 
-def as_of(engine: Engine, meta: Meta, key: bytes, index: int) -> KVPair | None:
+def as_of(engine: ReadableEngine, meta: Meta, key: bytes, index: int) -> KVPair | None:
     """Return a key as it was when ``index`` had been applied, or None when there was none.
 
     Raises:
@@ -281,7 +281,9 @@ def as_of(engine: Engine, meta: Meta, key: bytes, index: int) -> KVPair | None:
     return _became(engine, key, index)
 
 
-def history(engine: Engine, meta: Meta, key: bytes, limit: int, bytes_max: int) -> Revisions:
+def history(
+    engine: ReadableEngine, meta: Meta, key: bytes, limit: int, bytes_max: int
+) -> Revisions:
     """Return a key's newest revisions, at most ``limit``, and about ``bytes_max`` bytes of values.
 
     The last one may be what the key was when the window began: then its cause is not known.
@@ -311,7 +313,7 @@ def history(engine: Engine, meta: Meta, key: bytes, limit: int, bytes_max: int) 
     return Revisions(tuple(found), True)
 
 
-def trim_bound(engine: Engine, meta: Meta, rows: int, size: int, at_most: int) -> int:
+def trim_bound(engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most: int) -> int:
     """Return up to which index to trim so that ``rows`` changes and ``size`` bytes go; 0: nothing.
 
     About ``at_most`` changes go at a time, so that applying it stays short; what one entry did leaves the

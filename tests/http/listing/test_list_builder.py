@@ -16,7 +16,8 @@ from kvnode.http.listing.json_stream import ARRAY, Body
 from kvnode.http.listing.key_lists import Wanted
 from kvnode.http.listing.list_builder import Listed, Lists
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.store import Moment, Store
+from kvnode.store.readable import Moment
+from kvnode.store.store import Store
 from tests.http.conftest import Start
 from tests.store.memory import MemoryEngine
 

@@ -30,9 +30,10 @@ from kvnode.store.encoding.records import (
     SESSIONS,
     key_range,
 )
+from kvnode.store.readable import Moment
 from kvnode.store.results import RefusalReason, Refused
 from kvnode.store.snapshot import load
-from kvnode.store.store import Moment, Store
+from kvnode.store.store import Store
 from tests.store.checks import check as audit
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries

@@ -1,0 +1,229 @@
+"""The read-only interface that the store and its ACL-filtered views share."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from contextlib import closing
+from itertools import islice
+from typing import NamedTuple
+
+from kvnode.scheduling.steps import finish
+from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import Registry
+from kvnode.store.commands import cluster, history, idempotency, txn_apply
+from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.records import (
+    DELAYS,
+    IDEMPOTENCY_COUNT,
+    KV,
+    SESSIONS,
+    TTLS,
+    KVPair,
+    Meta,
+    Session,
+    decode_delay,
+    decode_key,
+    decode_session,
+    decode_ttl,
+    find,
+    key_range,
+)
+from kvnode.store.engine import ReadableEngine
+from kvnode.store.results import TxnOutcome
+from kvnode.store.view import View
+
+
+class Moment(NamedTuple):
+    """A state of the store, as somebody sees it."""
+
+    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    """The last one that was applied, or that changed any of ``rows``."""
+    viewer: str = ""
+    """See ``Store.viewer``."""
+    rows: str = ""
+    """Which rows it is about; empty: all."""
+
+
+class ReadableStore:
+    """Read access to the replicated state on this node.
+
+    ``Store`` adds the write path, and ``kvnode.acl.filtered_store`` hides the rows that a token may not read.
+    Request handlers receive this type. The class does not use ``ABCMeta``, which would slow down the
+    ``isinstance`` checks of every request; mypy enforces the abstract members.
+
+    Attributes:
+        viewer: Identifies the token and the version of the ACLs that filter the rows. Cached responses are
+            shared only between equal viewers. Empty if nothing is filtered.
+    """
+
+    __slots__ = ("viewer",)
+
+    def __init__(self, viewer: str) -> None:
+        self.viewer = viewer
+
+    @property
+    @abstractmethod
+    def engine(self) -> ReadableEngine:
+        """The source of all rows."""
+
+    @property
+    @abstractmethod
+    def _meta(self) -> Meta:
+        """The current meta record."""
+
+    @property
+    @abstractmethod
+    def restored_index(self) -> int:
+        """The index of the last restore, or 0. No read reports a lower index."""
+
+    @abstractmethod
+    def events(self) -> tuple[cluster.Event, ...]:
+        """Return the most recent user events, oldest first."""
+
+    @abstractmethod
+    def view(self) -> View:
+        """Open a point-in-time view for a long read. The caller must close it."""
+
+    # --- positions -------------------------------------------------------------------------
+
+    @property
+    def applied_index(self) -> int:
+        """Log index of the last applied entry; 0 before the first. Compare it only with Raft's indexes."""
+        return self._meta.applied_index
+
+    @property
+    def data_index(self) -> int:
+        """Index of the last applied entry as clients see it.
+
+        Records, results, changes and the history use data indexes. They equal log indexes until a restore
+        raises them above the indexes of its archive (``Meta.index_offset``).
+        """
+        return self._meta.data_index
+
+    @property
+    def moment(self) -> Moment:
+        """What every answer made of the store now has in common."""
+        return Moment(self._meta.data_index, self.viewer)
+
+    @property
+    def registry_moment(self) -> Moment:
+        """The same for answers made of nothing but nodes, services and checks."""
+        return Moment(self.registry().newest_index(), self.viewer, "registry")
+
+    @property
+    def sessions_moment(self) -> Moment:
+        """The same for answers made of nothing but sessions."""
+        return Moment(self.session_index(), self.viewer, "sessions")
+
+    @property
+    def meta(self) -> Meta:
+        """Counters and indexes at ``applied_index``."""
+        return self._meta
+
+    def kv_index(self) -> int:
+        """Index of the KV table: of the last change or tombstone; 0 if there never was one.
+
+        Whoever prints it prints at least 1.
+        """
+        return self._meta.kv_index
+
+    def session_index(self) -> int:
+        """Index of the last session made or ended; as ``kv_index``."""
+        return self._meta.session_index
+
+    def key_index(self, pair: KVPair) -> int:
+        """Index of a read of one key."""
+        return max(pair.modify_index, self.restored_index)
+
+    # --- reading ---------------------------------------------------------------------------
+
+    def count(self) -> int:
+        """Number of keys. Costs nothing."""
+        return self._meta.count
+
+    def get(self, key: bytes) -> KVPair | None:
+        """Return a key, or None."""
+        raw = KV + key  # the hot path has ``find`` inlined
+        record = self.engine.get(raw)
+        return None if record is None else decode_key(raw, record)
+
+    def ttl(self, key: bytes) -> tuple[int, int] | None:
+        """Return at which index a key's time began, and how many nanoseconds it has; None: it does not
+        expire, or is not there.
+        """
+        return find(self.engine.get, TTLS + key, decode_ttl)
+
+    def ttls(self, *, after: bytes = b"", limit: int | None = None) -> list[tuple[bytes, int, int]]:
+        """Return the keys above ``after`` that expire, each with its ``ttl``, in byte order."""
+        return [(raw[1:], *decode_ttl(raw, row)) for raw, row in self._rows(TTLS, after, limit)]
+
+    def session(self, session_id: str) -> Session | None:
+        """Return a session, or None, whatever the id looks like."""
+        raw = SESSIONS + session_id.encode("utf-8", "surrogateescape")
+        return find(self.engine.get, raw, decode_session)
+
+    def sessions(self, *, after: str = "", limit: int | None = None) -> list[Session]:
+        """Return the sessions with an id above ``after``, in the order of their ids."""
+        rows = self._rows(SESSIONS, after.encode("ascii"), limit)
+        return [decode_session(raw, record) for raw, record in rows]
+
+    def _rows(self, table: bytes, after: bytes, limit: int | None) -> list[tuple[bytes, bytes]]:
+        """Return the rows of a table above a key; empty: from the first."""
+        start, stop = key_range(table, b"")
+        with closing(self.engine.scan(start + after + b"\0" if after else start, stop)) as rows:
+            return list(islice(rows, limit))
+
+    def lock_delay(self, key: bytes) -> tuple[int, int] | None:
+        """Return at which index a key's lock-delay began and how many nanoseconds it lasts, or None.
+
+        Whether it is over is for whoever has a clock to say.
+        """
+        return find(self.engine.get, DELAYS + key, decode_delay)
+
+    def idempotency_key_count(self) -> int:
+        """Number of idempotency keys that are remembered."""
+        return idempotency.decode_count(self.engine.get(IDEMPOTENCY_COUNT))[0]
+
+    def registry(self) -> Registry:
+        """Return the reads of nodes, services and checks at this moment."""
+        return Registry(self.engine)
+
+    def evaluate(self, command: Txn) -> TxnOutcome:
+        """Run a transaction on the state of this moment and keep nothing of it."""
+        batch = Batch(self.engine, self._meta)
+        return finish(txn_apply.evaluate(batch, self._meta.data_index + 1, command))
+
+    # --- history ---------------------------------------------------------------------------
+
+    def history_floor(self) -> int:
+        """Index above which every change is known; without recording the applied index."""
+        return history.floor(self._meta)
+
+    def changes(
+        self,
+        since: history.Position,
+        prefix: bytes = b"",
+        *,
+        rows_max: int = 1000,
+        bytes_max: int = 512 * 1024,
+    ) -> history.Changes:
+        """Return the changes under a prefix behind a point, in order, see ``history.changes``."""
+        return history.changes(self.engine, self._meta, since, prefix, rows_max, bytes_max)
+
+    def history(self, key: bytes, *, limit: int, bytes_max: int) -> history.Revisions:
+        """Return a key's newest revisions, see ``history.history``."""
+        return history.history(self.engine, self._meta, key, limit, bytes_max)
+
+    def as_of(self, key: bytes, index: int) -> KVPair | None:
+        """Return a key as it was at an index, see ``history.as_of``."""
+        return history.as_of(self.engine, self._meta, key, index)
+
+    # --- cluster settings ------------------------------------------------------------------
+
+    def autopilot(self) -> cluster.AutopilotConfiguration | None:
+        """Return how the leader looks after the members; None when nobody ever set it."""
+        return cluster.read_autopilot(self.engine)
+
+    def level(self) -> int:
+        """Return the cluster's feature level."""
+        return cluster.read_level(self.engine.get)
