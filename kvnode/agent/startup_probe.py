@@ -21,6 +21,7 @@ from aiohttp import web
 
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.http.server.server import listen
+from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 
@@ -106,17 +107,20 @@ class StartupProbeServer:
 
     async def _answer(self, request: web.BaseRequest) -> web.Response:
         path = request.path
+        code: ErrorCode | None = None
         if path == "/health/live":
             status, body = 200, "live\nok   process: it opens its data\n"
         elif path.startswith("/v1/"):
             # Consul's clients retry only after these words; after a 503 they give up their locks.
             status, body = 500, "No cluster leader"
+            code = ErrorCode.NO_LEADER
         elif path != "/health" and not path.startswith("/health/"):
             status, body = 503, f"this node is starting ({self._doing}); nothing was stored\n"
+            code = ErrorCode.UNAVAILABLE
         else:
             seconds = time.monotonic() - self._since
             word = "ready" if path in ("/health", "/health/ready") else "started"
-            status = 503
+            status, code = 503, ErrorCode.UNHEALTHY
             body = f"not {word}: started\nFAIL started: {self._doing}, for {seconds:.0f} s now\n"
         headers = {
             "Cache-Control": "no-store",
@@ -124,6 +128,8 @@ class StartupProbeServer:
             "Server": "kvnode",
             "X-Kvnode-Node": self._name,
         }
+        if code is not None:
+            headers[ERROR_HEADER] = code
         answer = web.Response(status=status, text=body, headers=headers)
         answer.force_close()
         return answer

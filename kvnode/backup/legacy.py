@@ -93,11 +93,13 @@ def _need_no_keys(options: RestoreOptions, view: View) -> None:
 
 def _after_additions(error: KvnodeError) -> KvnodeError:
     """Return the error for a restore that failed after it had written something."""
-    if isinstance(error, ClusterHasKeys):
-        return ClusterHasKeys(error.count, f"no keys were restored, but {_PARTIAL}")
     if isinstance(error, NotNow):
         return Timeout(f"{error}; {_PARTIAL}", took_effect="unknown")
-    return RestoreFailed(f"{error}; {_PARTIAL}")
+    failure = RestoreFailed(f"{error}; {_PARTIAL}")
+    if isinstance(error, ClusterHasKeys):
+        failure = ClusterHasKeys(error.count, f"no keys were restored, but {_PARTIAL}")
+    failure.is_partial = True
+    return failure
 
 
 class _Additions:

@@ -45,6 +45,9 @@ class RestoreReport(NamedTuple):
 class RestoreFailed(KvnodeError):
     """A restore was abandoned. The message states whether anything has changed."""
 
+    is_partial = False
+    """Whether a part of the archive may have been restored."""
+
 
 class ClusterHasKeys(RestoreFailed):
     """A restore with ``once`` found keys in the cluster."""

@@ -29,6 +29,7 @@ from kvnode.errors import (
     TookEffect,
     ValueTooLarge,
 )
+from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
 
 _CERTAINLY_NOT = ("No cluster leader", "nothing was stored")
 """Texts of servers that certainly did not execute the request: both Consul and kvnode answer with the first
@@ -80,6 +81,9 @@ def from_answer(url: URL, status: int, headers: Mapping[str, str], body: bytes) 
         return _compacted(text)
     if status < 500:
         return BadRequest(text)
+    if (coded := _from_code(headers.get(ERROR_HEADER, ""), text)) is not None:
+        return coded
+    # Consul and older versions of kvnode send no error code.
     if "No cluster leader" in text:
         return NoLeader(text)
     if "overloaded" in text:
@@ -89,6 +93,29 @@ def from_answer(url: URL, status: int, headers: Mapping[str, str], body: bytes) 
     if "invalid session" in text.lower() or "missing session" in text:
         return BadRequest(text)
     return NotNow(text, took_effect=took_effect)
+
+
+def _from_code(code: str, text: str) -> KvnodeError | None:
+    """Translate a 5xx response by its error code. Return None if the code does not decide.
+
+    ``conflict`` is left to the caller: the state may change, so it is neither a ``BadRequest`` nor a reason
+    to retry immediately.
+    """
+    match code:
+        case ErrorCode.NO_LEADER:
+            return NoLeader(text)
+        case ErrorCode.OVERLOADED:
+            return Overloaded(text)
+        case ErrorCode.UNAVAILABLE:
+            return NotNow(text)
+        case ErrorCode.INVALID_REQUEST:
+            return BadRequest(text)
+        case ErrorCode.OUTCOME_UNKNOWN if "leadership lost" in text:
+            return LeadershipLost(text)
+        case ErrorCode.OUTCOME_UNKNOWN | ErrorCode.INTERNAL:
+            return NotNow(text, took_effect="unknown")
+        case _:
+            return None
 
 
 def _compacted(text: str) -> BadRequest:

@@ -15,6 +15,7 @@ from kvnode.http import openapi
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.listing.response_cache import Shared
 from kvnode.http.routes.table import build_routes
+from kvnode.net.error_codes import DESCRIPTIONS, ERROR_HEADER
 
 _INTRODUCTION = """\
 # Routes
@@ -24,6 +25,20 @@ a test fails while the two differ.*
 
 What they are for, and what they answer, is in [api.md](api.md). `GET /openapi.json` says the same as this
 page to programs, with the form of bodies and answers.
+"""
+
+_ERROR_CODES = f"""
+## Error codes
+
+Every response with a status of 400 or above has an `{ERROR_HEADER}` header. Match on its code instead of
+the status or the message: under `/v1` those follow Consul, which reports most errors with 500.
+
+**A failed write has changed nothing, unless its code is `outcome_unknown` or `already_applied`.** Later
+versions may add codes. Treat an unrecognized code, or an error without the header (from a proxy, for
+example), like `outcome_unknown`.
+
+| Code | Meaning |
+|---|---|
 """
 
 
@@ -55,6 +70,9 @@ def lines() -> Iterator[str]:
     for (name, description), requests in sorted(meanings.items()):
         where = ", ".join(requests) if len(requests) < 5 else f"{len(requests)} routes"
         yield f"| `{name}` | {description} | {where} |"
+    yield from _ERROR_CODES.splitlines()
+    for code, description in DESCRIPTIONS.items():
+        yield f"| `{code}` | {description} |"
 
 
 def main() -> None:

@@ -16,8 +16,9 @@ from kvnode.auth.freshness import StaleAcls
 from kvnode.gocompat.go_text import quote
 from kvnode.http.admission import Gate
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import RETRY_AFTER, Response, json_answer, own_text, text
+from kvnode.http.messages import RETRY_AFTER, Response, error_head, json_answer, own_text, text
 from kvnode.net.api_error import Refusal
+from kvnode.net.error_codes import ErrorCode, default_code
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.results import RefusalReason, Refused
@@ -32,6 +33,11 @@ _SETTINGS = {"kv_max_value_size": "value_bytes_max", "txn_max_req_len": "txn_byt
 """Our names of Consul's settings."""
 _NOTHING_STORED = "nothing was stored, try again"
 INTERNAL = "internal error"
+_REFUSED_CODES: dict[int, ErrorCode] = {
+    RefusalReason.REGISTRY: ErrorCode.CONFLICT,
+    RefusalReason.NOT_KEPT: ErrorCode.ALREADY_APPLIED,
+}
+"""The rejected writes whose status does not imply their error code."""
 
 
 def refuse(error: BaseException, *, v1: bool, write: bool) -> Response:
@@ -44,22 +50,54 @@ def refuse(error: BaseException, *, v1: bool, write: bool) -> Response:
             unknown.
     """
     if isinstance(error, Refusal):
+        head = error_head(error.code)
         if v1:
-            return text(error.status, str(error))
+            return text(error.status, str(error), head=head)
         # Our own routes have no use for Consul's 500, nor for its line ends.
-        return own_text(400 if error.status >= 500 else error.status, str(error).rstrip("\n"))
+        status = 400 if error.status >= 500 else error.status
+        return own_text(status, str(error).rstrip("\n"), head=head)
     tell = text if v1 else own_text
     if isinstance(error, errors.LimitExceeded):
         return tell(429, str(error), head=RETRY_AFTER)
     status, message, again = _describe(error, write=write)
+    head = error_head(error_code(error, write=write))
     if isinstance(error, OperationsDenied):
         failed = [{"OpIndex": position, "What": message} for position in error.positions]
-        return json_answer({"Results": None, "Errors": failed}, status=409)
+        return json_answer({"Results": None, "Errors": failed}, status=409, head=head)
     if v1 and status not in {400, 403, 410, 413}:
         # Consul knows few codes; everything that is not the client's mistake is 500. Its clients send again
         # what gave a 500.
         status = 400 if isinstance(error, errors.LevelTooLow) else 500
-    return tell(status, message, head=RETRY_AFTER if again else b"")
+    return tell(status, message, head=head + RETRY_AFTER if again else head)
+
+
+def error_code(error: BaseException, *, write: bool) -> ErrorCode:
+    """Return the error code for an exception; ``write`` is true if the request could change data."""
+    match error:
+        case errors.ValueTooLarge():
+            return ErrorCode.TOO_LARGE
+        case errors.Compacted():
+            return ErrorCode.COMPACTED
+        case errors.PermissionDenied():
+            return ErrorCode.PERMISSION_DENIED
+        case errors.LevelTooLow() | errors.MembershipRefused():
+            return ErrorCode.CONFLICT
+        case errors.BadRequest():
+            return ErrorCode.INVALID_REQUEST
+        case errors.NotNow(took_effect="unknown") if write:
+            return ErrorCode.OUTCOME_UNKNOWN
+        case errors.NoLeader() | errors.NotLeader():
+            return ErrorCode.NO_LEADER
+        case errors.Overloaded():
+            return ErrorCode.OVERLOADED
+        case errors.NotNow():
+            return ErrorCode.UNAVAILABLE
+        case _ if write:  # a fatal or unexpected error may have come after the commit
+            return ErrorCode.OUTCOME_UNKNOWN
+        case errors.MustStop():
+            return ErrorCode.UNAVAILABLE
+        case _:
+            return ErrorCode.INTERNAL
 
 
 def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
@@ -146,7 +184,8 @@ def key_too_long(length: int, settings: HttpSettings) -> str:
 def refuse_write(refusal: Refused, command: Command, *, v1: bool) -> Response:
     """Answer a write that the state of the data refused."""
     status, message = _describe_refused(refusal, command)
-    return (text if v1 else own_text)(status, message)
+    code = _REFUSED_CODES.get(refusal.reason) or default_code(status)
+    return (text if v1 else own_text)(status, message, head=error_head(code))
 
 
 def _describe_refused(refusal: Refused, command: Command) -> tuple[int, str]:

@@ -12,6 +12,8 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Any, Final, final
 
+from kvnode.net.error_codes import ERROR_HEADER, ErrorCode, default_code
+
 VARY: Final = b"Vary: Accept-Encoding\r\nX-Consul-Default-ACL-Policy: allow\r\n"
 """On every answer under ``/v1``."""
 
@@ -20,6 +22,17 @@ TEXT_TYPE: Final = b"Content-Type: text/plain; charset=utf-8\r\n"
 HTML_TYPE: Final = b"Content-Type: text/html; charset=utf-8\r\n"
 RETRY_AFTER: Final = b"Retry-After: 1\r\n"
 """Seconds. A leader is usually elected within one or two."""
+
+_ERROR_NAME: Final = ERROR_HEADER.encode() + b": "
+_ERROR_HEADS: Final = {code: b"%b%b\r\n" % (_ERROR_NAME, code.encode()) for code in ErrorCode}
+_DEFAULT_ERROR_HEADS: Final = {
+    status: _ERROR_HEADS[default_code(status)] for status in range(400, 600)
+}
+
+
+def error_head(code: ErrorCode) -> bytes:
+    """Return the ``X-Kvnode-Error`` header line for a code."""
+    return _ERROR_HEADS[code]
 
 
 @final
@@ -32,6 +45,8 @@ class Response:
         """``head``: header lines, each ended by CRLF. Without Content-Length, Connection, Date, Server and
         X-Kvnode-Node: the shell adds those.
         """
+        if status >= 400 and _ERROR_NAME not in head:
+            head += _DEFAULT_ERROR_HEADS[status]
         self.status: Final = status
         self.head: Final = head
         self.body: Final = body

@@ -28,6 +28,7 @@ from kvnode.feature_levels import RELEASES
 from kvnode.http import metrics, route_permissions
 from kvnode.http.bodies import Stream
 from kvnode.http.context import CONSUL_VERSION, HttpContext
+from kvnode.http.errors import error_code
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import TEXT_TYPE, VARY, Response, json_answer
 from kvnode.http.operations import Ask, Listing, Read, Request
@@ -242,7 +243,7 @@ class AgentRoutes:
             await wait_for(partial(self._replica.join, address))
         except KvnodeError as error:
             message = f"1 error occurred:\n\t* Failed to join {address}: {error}\n\n"
-            raise Refusal(500, message) from error
+            raise Refusal(500, message, error_code(error, write=True)) from error
         return Response(200, VARY)
 
     def force_leave(self, request: Request) -> Ask:

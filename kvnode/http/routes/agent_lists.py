@@ -13,9 +13,18 @@ from kvnode.acl.rules import Access
 from kvnode.catalog.filters import Filter
 from kvnode.catalog.serializers import agent_check_json, agent_service_json
 from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
-from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response, dump_json, json_answer
+from kvnode.http.messages import (
+    JSON_TYPE,
+    TEXT_TYPE,
+    VARY,
+    Response,
+    dump_json,
+    error_head,
+    json_answer,
+)
 from kvnode.http.operations import Listing, Request
 from kvnode.net.api_error import Refusal
+from kvnode.net.error_codes import ErrorCode
 from kvnode.store.catalog_reads import Registry
 from kvnode.store.encoding.catalog import (
     CRITICAL,
@@ -181,6 +190,8 @@ def _told(asked: Asked, reason: str, document: bytes) -> Response:
     """Answer with the worst status as the code, as load balancers want it; any other reason is 404."""
     status = _STATUS.get(reason, 404)
     head = b"X-Consul-Reason: %b\r\n" % reason.encode("latin-1", "replace").translate(None, b"\r\n")
+    if status in {429, 503}:
+        head += error_head(ErrorCode.UNHEALTHY)
     if asked.as_text:
         return Response(status, VARY + TEXT_TYPE + head, reason.encode())
     return Response(status, VARY + JSON_TYPE + head, document)

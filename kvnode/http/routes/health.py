@@ -19,10 +19,11 @@ from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
 from kvnode.http.context import HttpContext
-from kvnode.http.messages import TEXT_TYPE, Response
+from kvnode.http.messages import TEXT_TYPE, Response, error_head
 from kvnode.http.operations import Request
 from kvnode.http.route_permissions import anybody
 from kvnode.http.router import Route
+from kvnode.net.error_codes import ErrorCode
 from kvnode.raft.types import Role
 from kvnode.replica.facade import Status
 from kvnode.replica.futures import catch_up
@@ -132,7 +133,9 @@ def _report(word: str, checks: list[Check]) -> Response:
     lines += [f"{_WORDS[check.passed]} {check.name}: {check.detail}" for check in checks]
     body = "\n".join(lines) + "\n"
     head = TEXT_TYPE + b"Cache-Control: no-store\r\n"
-    return Response(503 if failed else 200, head, body.encode())
+    if failed:
+        return Response(503, head + error_head(ErrorCode.UNHEALTHY), body.encode())
+    return Response(200, head, body.encode())
 
 
 LIVE: Final = _report("live", [Check("loop", True, "the event loop turns")])

@@ -18,13 +18,14 @@ from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_n
 from kvnode.http.context import CONSUL_VERSION, HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.listing.list_builder import Listed
-from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, json_answer
+from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, error_head, json_answer
 from kvnode.http.operations import Ask, Listing, Read, Request, Write
 from kvnode.http.parameters import DC, FLAG, INTEGER, Parameter
 from kvnode.http.query_options import Options
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
+from kvnode.net.error_codes import ErrorCode
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import (
     ClusterHealth,
@@ -243,7 +244,9 @@ class OperatorRoutes:
                 "FailureTolerance": found.failure_tolerance,
                 "Servers": servers,
             }
-            return json_answer(document, status=200 if found.healthy else 429)
+            if found.healthy:
+                return json_answer(document)
+            return json_answer(document, status=429, head=error_head(ErrorCode.UNHEALTHY))
 
         return _judgement(request, answer)
 

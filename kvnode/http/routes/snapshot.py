@@ -50,6 +50,7 @@ from kvnode.http.router import Route
 from kvnode.http.runner import read_head
 from kvnode.limits import RESTORE_INDEX_BUMP, LimitError
 from kvnode.net.api_error import Refusal
+from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.futures import catch_up, wait_for
 from kvnode.store.engine import Engine
@@ -116,7 +117,9 @@ class SnapshotRoutes:
 
     def _need_leader(self) -> None:
         if self._replica.status().leader_id is None:
-            raise Refusal(500, "No cluster leader")  # at once, unlike other routes
+            raise Refusal(
+                500, "No cluster leader", ErrorCode.NO_LEADER
+            )  # at once, unlike other routes
 
     # -- saving ---------------------------------------------------------------------------------
 
@@ -243,7 +246,8 @@ class SnapshotRoutes:
             raise Refusal(500, str(problem)) from problem
         except RestoreFailed as failure:
             status = 409 if isinstance(failure, ClusterHasKeys) else 500
-            raise Refusal(status, str(failure)) from failure
+            code = ErrorCode.OUTCOME_UNKNOWN if failure.is_partial else ErrorCode.CONFLICT
+            raise Refusal(status, str(failure), code) from failure
         finally:
             self._restoring = False
 

@@ -35,7 +35,8 @@ that is closed meanwhile leaves them without an answer."""
 _SENDING_S = 0.01
 """Between two looks at answers that clients are still taking."""
 _PLAIN_ANSWER = (
-    b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
+    b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n"
+    b"X-Kvnode-Error: invalid_request\r\n\r\n"
     b"Client sent an HTTP request to an HTTPS server.\n"
 )
 """What Go's server says, and so Consul's."""
