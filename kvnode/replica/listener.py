@@ -28,6 +28,7 @@ class Listener:
         receiver: SnapshotReceiver,
         removal: Removal,
         rollback: RollbackDetector,
+        on_stepped: Callable[[], None],
         on_hello: Sequence[Callable[[Hello], None]],
     ) -> None:
         """Listen for ``node``. Whoever is in ``on_hello`` is told, in this order, who introduced itself."""
@@ -35,6 +36,7 @@ class Listener:
         self._contact = contact
         self._service = service
         self._receiver = receiver
+        self._on_stepped = on_stepped
         self._on_hello = on_hello
         self.on_removed = removal.removed
         self.on_rolled_back = rollback.on_refused_as_stale
@@ -58,7 +60,7 @@ class Listener:
             return
         if sender.node_id == node.raft.leader_id:
             self._contact.heard()
-        node.go_on()
+        self._on_stepped()
 
     def on_request(
         self,

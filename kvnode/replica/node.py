@@ -7,14 +7,13 @@ A part takes a ``Node`` and, by its constructor, the few other parts that it nee
 from __future__ import annotations
 
 import random
-from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from kvnode.errors import DiskFailed, InvariantBroken, KvnodeError, MustStop
-from kvnode.ports import IdentityStore, Journal, Scheduler, Transport, Worker
-from kvnode.raft import RawNode
-from kvnode.raft.types import Member, NodeId, Role
+from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, Worker
+from kvnode.raft import RaftConfig, RawNode
+from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.budget import Share
 from kvnode.scheduling.steps import TURN_S, Job, Steps, take_share
@@ -24,18 +23,26 @@ _LEADER: Final = Role.LEADER
 """Asked for at each request and each turn: spares compiled code two look-ups."""
 
 
-class Node(ABC):
-    """One node, as its parts see it."""
+class Node:
+    """The context that ``Replica`` passes to each of its components."""
 
-    raft: RawNode
-    """Another one takes its place when this node founds a cluster: look it up at each use."""
-    store: Store
+    # ``Replica`` sets these three callbacks once it has built the components that implement them.
+    run_cycle: Callable[[], None]
+    """Runs one driver cycle. Components request one with ``wake``."""
+    close_requests: Callable[[bool], bool]
+    """Starts (True) or stops (False) rejecting new requests. Returns whether any request is pending."""
+    fail_requests: Callable[[], None]
+    """Fails all pending requests because the node is stopping."""
 
     def __init__(
         self,
         *,
         settings: ReplicaSettings,
         identity: IdentityStore,
+        store: Store,
+        hard_state: HardState,
+        base: LogBase,
+        entries: Sequence[Entry],
         journal: Journal,
         worker: Worker,
         transport: Transport,
@@ -54,40 +61,52 @@ class Node(ABC):
         self.rng = rng
         self.trace = trace
         self._on_fatal = on_fatal
+        self.store = store
+        self.raft: RawNode = self.make_raft(hard_state, base, entries, Index(store.applied_index))
+        """Replaced when this node bootstraps a cluster, so components must not cache it."""
         self.state, self.reason = "starting", ""
         self.stopped = False
         self.write_refusal = ""
         """Why writes that add data are refused (RC-70); empty: they are taken. Set by the agent."""
         self.is_volume_full = False
         """Whether there is no room for entries of any kind (RC-70). Set by the agent."""
-        self._turn_due = False
+        self.is_cycle_due = False
         self._share = Share(TURN_S, scheduler)
 
-    @abstractmethod
-    def _turn(self) -> None:
-        """Take in everything that came since the last turn."""
-
-    @abstractmethod
-    def close_requests(self, closing: bool) -> bool:
-        """Refuse new requests, or take them again. Returns whether any is open."""
-
-    @abstractmethod
-    def fail_requests(self) -> None:
-        """Answer everybody who waits: this node stops."""
+    def make_raft(
+        self, hard_state: HardState, base: LogBase, entries: Sequence[Entry], applied: Index
+    ) -> RawNode:
+        """Create a Raft core from durable state."""
+        settings = self.settings
+        config = RaftConfig(
+            node_id=self.identity.record.node_id,
+            election_ticks=settings.election_ticks,
+            heartbeat_ticks=settings.heartbeat_ticks,
+            read_replica_ticks=settings.read_replica_ticks,
+            uncommitted_bytes_max=settings.uncommitted_bytes_max,
+            tick_ms=settings.tick_ms,
+            promise_ms=self.identity.record.promise_ms,
+        )
+        return RawNode(
+            config,
+            hard_state=hard_state,
+            base=base.last,
+            membership=base.membership,
+            entries=entries,
+            applied_index=applied,
+            random=self.rng,
+            tracer=self.trace,
+        )
 
     def wake(self) -> None:
         """Make sure that a turn comes."""
-        if not self._turn_due and not self.stopped:
-            self._turn_due = True
-            self.scheduler.call_soon(self._turn)
+        if not self.is_cycle_due and not self.stopped:
+            self.is_cycle_due = True
+            self.scheduler.call_soon(self.run_cycle)
 
     def work_on(self, work: Steps[Any]) -> Job | None:
         """Take this turn's share of work on the store, see ``steps.take_share``."""
         return take_share(work, self.settings.apply_steps_max, self._share.has_time)
-
-    @abstractmethod
-    def go_on(self) -> None:
-        """The core was told something: make sure that a turn comes if there is anything for it to do."""
 
     def fail(self, error: MustStop) -> None:
         """This node cannot go on safely: say nothing more, and tell the agent (RC-8, RC-75)."""

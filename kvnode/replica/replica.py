@@ -1,62 +1,568 @@
-"""The driver: gives the core its inputs, and does what each ``Ready`` asks, in the one right order.
+"""Assembles a node from its components, and runs their periodic jobs.
 
-A turn is a plain function. Everything that came in since the last one (proposals, reads, messages,
-completions of the disk) is in the core or among the pending requests; the turn takes it all at once, so
-that a whole turn shares one log write, one frame per follower and one read round. Nothing here is a
-task; time, disk and network are the ports of ``kvnode.ports``.
+A ``Replica`` holds a ``Node`` (the shared context), the components, and a ``Driver`` (the Raft loop). No
+component knows the ``Replica``: each one receives the node and its collaborators as constructor arguments.
+Where two components need each other, the one that is built first receives a callback.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import random
+from collections.abc import Callable
 from functools import partial
+from typing import Any
 
-from kvnode.errors import InvariantBroken, KvnodeError, MustStop
-from kvnode.ports import LogBase
-from kvnode.raft import Ready
-from kvnode.raft.messages import InstallSnapshot, Message
-from kvnode.raft.types import Entry
-from kvnode.replica.isolation import LEADERLESS_MS
-from kvnode.replica.parts import Parts
+from kvnode.errors import MustStop
+from kvnode.ports import (
+    Done,
+    Hello,
+    IdentityStore,
+    Journal,
+    LogBase,
+    Recovered,
+    ScaleSource,
+    Scheduler,
+    SnapshotStore,
+    Transport,
+    Worker,
+)
+from kvnode.raft import RawNode
+from kvnode.raft.messages import InstallSnapshot
+from kvnode.raft.types import (
+    ZERO,
+    Entry,
+    HardState,
+    Index,
+    Membership,
+)
+from kvnode.replica import pods
+from kvnode.replica.clocks.check_timers import CheckTimers
+from kvnode.replica.clocks.key_timers import KeyTimers
+from kvnode.replica.clocks.leader_clock import LeaderClock
+from kvnode.replica.clocks.registrar import Registrar
+from kvnode.replica.clocks.renewals import Renewals
+from kvnode.replica.clocks.sessions import Sessions
+from kvnode.replica.driver import Driver
+from kvnode.replica.facade import Consistency, Status
+from kvnode.replica.isolation import LEADERLESS_MS, Isolation
+from kvnode.replica.last_contact import LeaderContact
+from kvnode.replica.lease import LeaderLease
+from kvnode.replica.listener import Listener
+from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.membership.admission import Admission
+from kvnode.replica.membership.autopilot import Autopilot
+from kvnode.replica.membership.bootstrap import FIRST_TERM
+from kvnode.replica.membership.commits import CommitWaiters
+from kvnode.replica.membership.departure import Departure
+from kvnode.replica.membership.formation import Formation
+from kvnode.replica.membership.lag import LagMonitor
+from kvnode.replica.membership.leadership import Leadership
+from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.manual_joins import Invitations
+from kvnode.replica.membership.outage import OutageReport
+from kvnode.replica.membership.parameters import autopilot_configuration
+from kvnode.replica.membership.peers import PeerFinder, serve_where
+from kvnode.replica.membership.quorum_check import QuorumCheck
+from kvnode.replica.membership.removal import Removal
+from kvnode.replica.membership.rollback import RollbackDetector
+from kvnode.replica.membership.scaling import Scaling
+from kvnode.replica.membership.step_down import Handover
+from kvnode.replica.membership.upgrade import Upgrade
+from kvnode.replica.node import Node
+from kvnode.replica.requests.dispatcher import Dispatcher
+from kvnode.replica.requests.forwarding import Forwarder, serve_writes
+from kvnode.replica.requests.intake import Intake
+from kvnode.replica.requests.large_deletions import LargeDeletions
+from kvnode.replica.requests.pending import PendingRequests
+from kvnode.replica.requests.precomputer import Preparer
+from kvnode.replica.requests.service import Method, Service
+from kvnode.replica.settings import ReplicaSettings
+from kvnode.replica.state.applier import Applier
+from kvnode.replica.state.digest_check import Comparison
+from kvnode.replica.state.history import HistoryKeeper
+from kvnode.replica.state.housekeeping import Upkeep
+from kvnode.replica.state.recovery import recover
+from kvnode.replica.state.restoring import Restorer, await_prepared
+from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
+from kvnode.replica.status import describe
+from kvnode.replica.watches import Watches
+from kvnode.scheduling.budget import Backlog
+from kvnode.store.changes import (
+    CheckChange,
+    EventFired,
+    KeyChange,
+    RegistryChange,
+    SessionChange,
+    StagingChange,
+    TtlChange,
+)
+from kvnode.store.encoding.records import Session
+from kvnode.store.engine import EngineFactory
+from kvnode.store.store import Store
 
+FIRST_CAMPAIGN_TICKS = 4
+VOLUME_FULL = "the volume is full: the log takes no entries until there is room"
 SWEEP_TICKS = 5
 """Deadlines are looked at every so many ticks: answers may be this much late."""
 
 
-class Replica(Parts):
-    """One node of the cluster; see ``replica.facade`` for what callers may ask."""
+class Replica:
+    """One node of the cluster. Implements ``ReplicaFacade``."""
+
+    def __init__(
+        self,
+        *,
+        settings: ReplicaSettings,
+        identity: IdentityStore,
+        recovered: Recovered,
+        journal: Journal,
+        engines: EngineFactory,
+        snapshots: SnapshotStore,
+        worker: Worker,
+        transport: Transport,
+        scheduler: Scheduler,
+        rng: random.Random,
+        discover: Callable[[Done[list[str]]], None],
+        tried: Callable[[str, str], None] = lambda _address, _problem: None,
+        scale: ScaleSource | None = None,
+        lease_clock: Callable[[], float] | None = None,
+        on_fatal: Callable[[MustStop], None],
+        trace: Callable[[str, dict[str, Any]], None],
+    ) -> None:
+        """Wake up with what the disk holds. Slow: replays nothing, but may load a snapshot.
+
+        ``lease_clock`` is that of ``scheduler`` unless there is one that suits leases better.
+
+        Raises:
+            MustStop: The disk's contents do not fit together.
+        """
+        recovery = recover(recovered, journal, engines, snapshots)
+        node = self.node = Node(
+            settings=settings,
+            identity=identity,
+            store=recovery.store,
+            hard_state=recovery.hard_state,
+            base=recovery.base,
+            entries=recovery.entries,
+            journal=journal,
+            worker=worker,
+            transport=transport,
+            scheduler=scheduler,
+            rng=rng,
+            on_fatal=on_fatal,
+            trace=trace,
+        )
+        # Each step uses only the components of the steps before it.
+        self._build_watches(node)
+        self._build_state(node, engines, snapshots)
+        self.applier.loading = recovery.pending_snapshot
+        self._build_intake(node, lease_clock or scheduler.time)
+        self._build_discovery(node, discover, tried)
+        self._build_membership(node, scale)
+        self._build_expiry(node)
+        self._build_dispatch(node)
+        self._build_health_checks(node)
+        self._build_driver(node)
+        self._connect_store(node)
+        self._connect_transport(node)
+        self._bind_facade(node)
+        self._ticks = 0
+        self._ticked_at = scheduler.time()
+
+    # -- construction -------------------------------------------------------------------------------
+
+    def _build_watches(self, node: Node) -> None:
+        limit, index = node.settings.watchers_max, node.store.data_index
+        self.watches = Watches(limit, index)
+        self.session_watches = Watches(limit, index)
+        self.registry_watches = Watches(limit, index)
+        self.event_watches = Watches(limit, index)
+        self.isolation = Isolation()
+
+    def _build_state(self, node: Node, engines: EngineFactory, snapshots: SnapshotStore) -> None:
+        """Build the components that apply entries and snapshots to the store and complete requests."""
+        settings = node.settings
+        self.pending = PendingRequests(
+            settings.waiting_requests_max,
+            settings.waiting_bytes_max,
+            long_bytes=settings.long_write_bytes,
+        )
+        self.pending.callback_failed = lambda error: node.trace(
+            "completion_failed", {"error": repr(error)}
+        )
+        self.restorer = Restorer(node, engines)
+        self.applier = Applier(
+            node,
+            self.pending,
+            self.restorer,
+            is_watched=self._is_watched,
+            before_membership=lambda: self.sessions.members_changed(),
+            applied=self._applied,
+        )
+        self.preparer = Preparer(
+            node, lambda: self.applier.is_busy or self.applier.is_replacing_store
+        )
+        self.comparison = Comparison(node, self.applier)
+        self.sender = SnapshotSender(node, self.applier)
+        self.receiver = SnapshotReceiver(
+            node,
+            self.applier,
+            engines,
+            snapshots,
+            step=self.step_snapshot,
+            loaded=self._wake_watchers,
+        )
+
+    def _build_intake(self, node: Node, lease_clock: Callable[[], float]) -> None:
+        """Build the entry point for requests, and the housekeeping jobs that write through it."""
+        self.contact = LeaderContact(node.scheduler)
+        self.lease = LeaderLease(node, lease_clock)
+        self.intake = Intake(node, self.pending, self.contact, self.applier.apply_soon, self.lease)
+        self.history = HistoryKeeper(node, self.intake)
+        self.upkeep = Upkeep(node, self.intake, self.applier, self.sender)
+
+    def _build_discovery(
+        self,
+        node: Node,
+        discover: Callable[[Done[list[str]]], None],
+        tried: Callable[[str, str], None],
+    ) -> None:
+        """Build the components that find peers and bootstrap or join a cluster."""
+        self.book = AddressBook()
+        self.peers = PeerFinder(node, self.book, discover)
+        self.invitations = Invitations(node)
+        self.formation = Formation(
+            node,
+            self.book,
+            self.peers,
+            self.invitations,
+            discover=discover,
+            tried=tried,
+            write_first=self._found_cluster,
+        )
+        self.rollback = RollbackDetector(node)
+        self.outage = OutageReport(node, self.contact)
+
+    def _build_membership(self, node: Node, scale: ScaleSource | None) -> None:
+        """Build the components that add, monitor, upgrade and remove members."""
+        self.leadership = Leadership(node)
+        self.handover = Handover(node, self.book, self.leadership)
+        self.commits = CommitWaiters(node)
+        self.membership_manager = MembershipManager(node, self.leadership, self.commits)
+        self.scaling = Scaling(node, self.membership_manager, scale)
+        self.autopilot = Autopilot(
+            node, self.book, self.leadership, self.membership_manager, self.scaling
+        )
+        self.lag = LagMonitor(node, self.intake.read, lambda peer: self.sender.busy_with == peer)
+        self.removal = Removal(node, self.formation, self.lag)
+        self.departure = Departure(
+            node,
+            self.leadership,
+            self.membership_manager,
+            self.scaling,
+            QuorumCheck(node, self.book, self.autopilot.ask),
+            self.removal,
+        )
+        self.upgrade = Upgrade(node, self.book, self.leadership, self.intake.write)
+        self.admission = Admission(
+            node, self.book, self.leadership, self.membership_manager, self.upgrade
+        )
+
+    def _build_expiry(self, node: Node) -> None:
+        """Build the timers that expire sessions and keys."""
+        self.leader_clock = LeaderClock(node)
+        propose_here = partial(self.intake.write, local_only=True)
+        self.sessions = Sessions(node, self.leader_clock, propose_here)
+        self.key_timers = KeyTimers(node.store, self.leader_clock, propose_here)
+        self.renewals = Renewals(
+            node,
+            self.leader_clock,
+            renew=self.sessions.timers.renew,
+            confirm_leader=self.intake.confirm_leader,
+            is_restoring=lambda: self.applier.rebuilding,
+            is_closing=lambda: self.intake.closing,
+        )
+
+    def _build_dispatch(self, node: Node) -> None:
+        """Build the components that pass pending requests to the Raft core or to the leader."""
+        self.deletions = LargeDeletions(node, self.pending, self.preparer, self.book.hello_of)
+        self.forwarder = Forwarder(
+            node.settings,
+            self.pending,
+            node.transport,
+            node.wake,
+            self.upgrade.refusal,
+            self.deletions.is_large,
+            Backlog(0.0, node.scheduler).begin,
+        )
+        self.dispatcher = Dispatcher(
+            node,
+            self.pending,
+            self.forwarder,
+            self.deletions,
+            refusal=self.upgrade.refusal,
+            judge_lock=self.sessions.delays.judge,
+            is_overloaded=self.upkeep.is_overloaded,
+            has_lease=self.lease.holds,
+        )
+
+    def _build_health_checks(self, node: Node) -> None:
+        """Build the timers that update the catalog, and attach all timers to the leader's clock."""
+        propose_now = self.dispatcher.propose_now
+        self.check_timers = CheckTimers(
+            node.store,
+            self.leader_clock,
+            propose_now,
+            lambda: self.watches.settled - node.store.meta.index_offset,
+        )
+        self.dispatcher.on_report = self.check_timers.appended
+        self.registrar = Registrar(node, self.leader_clock, self.book, propose_now)
+        self.leader_clock.drive(self.check_timers, self.registrar, self.sessions, self.key_timers)
+
+    def _build_driver(self, node: Node) -> None:
+        self.driver = Driver(
+            node,
+            pending=self.pending,
+            dispatcher=self.dispatcher,
+            forwarder=self.forwarder,
+            deletions=self.deletions,
+            applier=self.applier,
+            preparer=self.preparer,
+            restorer=self.restorer,
+            sender=self.sender,
+            receiver=self.receiver,
+            leader_clock=self.leader_clock,
+            renewals=self.renewals,
+            contact=self.contact,
+            commits=self.commits,
+            peers=self.peers,
+            rollback=self.rollback,
+        )
+        node.run_cycle = self.driver.run_cycle
+        node.close_requests = self._close_requests
+        node.fail_requests = self._fail_requests
+
+    def _connect_store(self, node: Node) -> None:
+        """Route each kind of store change to the component that tracks it."""
+        node.store.listeners = {
+            KeyChange: self.watches.changed,
+            TtlChange: self.key_timers.changed,
+            SessionChange: self._session_changed,
+            EventFired: lambda index: self.event_watches.changed(index, b"", True),
+            RegistryChange: self._registry_changed,
+            CheckChange: self.check_timers.changed,
+            StagingChange: self.restorer.staging_changed,
+        }
+
+    def _connect_transport(self, node: Node) -> None:
+        """Route the messages and requests of peers to the components that handle them."""
+        transport = node.transport
+        self.service = Service(node, self._methods())
+        transport.handler = Listener(
+            node,
+            self.contact,
+            self.service,
+            self.receiver,
+            self.removal,
+            self.rollback,
+            on_stepped=self.driver.wake_if_needed,
+            on_hello=(
+                self.peers.on_hello,
+                self.rollback.on_hello,
+                self.upgrade.on_hello,
+                self.formation.on_hello,
+            ),
+        )
+        transport.is_removed = node.is_removed
+        transport.is_rolled_back = self.rollback.is_rolled_back
+
+    def _bind_facade(self, node: Node) -> None:
+        """Bind the ``ReplicaFacade`` methods directly to components, which saves a call per request."""
+        self.autopilot_configuration = partial(autopilot_configuration, node)
+        self.health, self.force_leave = self.autopilot.ask, self.membership_manager.force_leave
+        self.remove_member = self.membership_manager.remove
+        self.transfer_leadership = self.leadership.transfer
+        self.join = self.invitations.join
+        self.write, self.read = self.intake.write, self.intake.read
+        self.read_now = self.intake.read_now
+        self.pods = partial(pods.ask, node, self.book, self.read)
+        self.pod_values = partial(pods.ask_values, node, self.pods)
+        self.await_restore_prepared = partial(
+            await_prepared, node, self._when_restore_prepared, self.book.hello_of
+        )
+        self.stop = self.departure.begin
+        self.renew_session = self.renewals.renew
+        self.ask_upgrade, self.finalize_upgrade = self.upgrade.ask, self.upgrade.finalize
+
+    def _methods(self) -> dict[str, Method]:
+        """Who answers what peers ask."""
+        return {
+            "who": self.formation.serve_who,
+            "pledge": self.formation.serve_pledge,
+            "invite": self.invitations.serve_invite,
+            "join": self.admission.serve_join,
+            "join_hop": self.admission.serve_join_hop,
+            "where": partial(serve_where, self.book),
+            "write": partial(serve_writes, self.intake, self.node.settings.command_bytes_max),
+            "read_index": self.intake.serve_read_index,
+            "lead": self.intake.serve_lead,
+            "renew": self.renewals.serve_renew,
+            "transfer": self.leadership.serve_transfer,
+            "remove": self.membership_manager.serve_remove,
+            "force_leave": self.membership_manager.serve_force_leave,
+            "health": self.autopilot.serve_health,
+            "upgrade": self.upgrade.serve_upgrade,
+            "pod": self._serve_pod,
+            "value": self._serve_value,
+            "digest": self.comparison.serve_digest,
+            "diverged": self.comparison.serve_diverged,
+            "has_room": self.handover.serve_has_room,
+            "prepare": self.preparer.serve_prepare,
+            "prepare_command": self.preparer.serve_prepare_command,
+            "restore_prepared": lambda _sender, _payload, done: self._when_restore_prepared(done),
+        }
+
+    # -- the node's state, for the agent, the HTTP API and the simulator ---------------------------
+
+    @property
+    def store(self) -> Store:
+        """The replicated state machine."""
+        return self.node.store
+
+    @store.setter
+    def store(self, store: Store) -> None:
+        self.node.store = store
+
+    @property
+    def raft(self) -> RawNode:
+        """The Raft core."""
+        return self.node.raft
+
+    @property
+    def settings(self) -> ReplicaSettings:
+        """The node's settings."""
+        return self.node.settings
+
+    @property
+    def identity(self) -> IdentityStore:
+        """The node's durable identity."""
+        return self.node.identity
+
+    @property
+    def transport(self) -> Transport:
+        """The connections to peers."""
+        return self.node.transport
+
+    @property
+    def scheduler(self) -> Scheduler:
+        """The node's clock and event loop."""
+        return self.node.scheduler
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster ID; empty until the node belongs to a cluster."""
+        return self.node.cluster_id
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node is the leader."""
+        return self.node.is_leader
+
+    @property
+    def state(self) -> str:
+        """The lifecycle state; see ``Status.state``."""
+        return self.node.state
+
+    @property
+    def reason(self) -> str:
+        """Why the node is stopping, was removed or has failed; otherwise empty."""
+        return self.node.reason
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the node has stopped processing input."""
+        return self.node.stopped
+
+    @stopped.setter
+    def stopped(self, stopped: bool) -> None:
+        self.node.stopped = stopped
+
+    @property
+    def write_refusal(self) -> str:
+        """Why writes that add data are rejected (RC-70); empty if they are accepted."""
+        return self.node.write_refusal
+
+    @write_refusal.setter
+    def write_refusal(self, write_refusal: str) -> None:
+        self.node.write_refusal = write_refusal
+
+    @property
+    def is_volume_full(self) -> bool:
+        """Whether the volume is too full for any log entry (RC-70)."""
+        return self.node.is_volume_full
+
+    @is_volume_full.setter
+    def is_volume_full(self, is_volume_full: bool) -> None:
+        self.node.is_volume_full = is_volume_full
+
+    def wake(self) -> None:
+        """Schedule a driver cycle."""
+        self.node.wake()
+
+    def fail(self, error: MustStop) -> None:
+        """Stop the node because of a fatal error; see ``Node.fail``."""
+        self.node.fail(error)
+
+    def status(self) -> Status:
+        """This node's state."""
+        copying = self.receiver.progress
+        return describe(
+            self.node,
+            self.book,
+            self.contact,
+            self.lag,
+            copying=copying,
+            problems=(
+                self.comparison.alarm,
+                VOLUME_FULL if self.node.is_volume_full else "",
+                self.node.write_refusal,
+                copying,
+                self.scaling.problem,
+                "" if self.node.cluster_id else self.formation.reason,
+            ),
+        )
+
+    # -- startup and periodic jobs ------------------------------------------------------------------
 
     def start(self) -> None:
         """Begin to tick, to talk, and to look for a cluster."""
-        self.state = "running" if self.cluster_id else "joining"
-        if not self.cluster_id and self.settings.bootstrap_expect:
-            self.state = "bootstrapping"
+        self.node.state = "running" if self.node.cluster_id else "joining"
+        if not self.node.cluster_id and self.node.settings.bootstrap_expect:
+            self.node.state = "bootstrapping"
         if self.applier.loading:
             self.receiver.discard_loaded()
         self.peers.refresh()
         self.formation.start()
-        if self.raft.membership.voters == {self.raft.id}:
-            self.raft.campaign()
-        self._ticked_at = self.scheduler.time()
-        self.scheduler.call_later(self.settings.tick_s, self._tick)
-        self.wake()
-
-    # -- time ---------------------------------------------------------------------------------------
+        if self.node.raft.membership.voters == {self.node.raft.id}:
+            self.node.raft.campaign()
+        self._ticked_at = self.node.scheduler.time()
+        self.node.scheduler.call_later(self.node.settings.tick_s, self._tick)
+        self.node.wake()
 
     def _tick(self) -> None:
-        if self.stopped:
+        if self.node.stopped:
             return
-        self.scheduler.call_later(self.settings.tick_s, self._tick)
+        self.node.scheduler.call_later(self.node.settings.tick_s, self._tick)
         self._ticks += 1
         try:
-            self._run_jobs(self.scheduler.time())
+            self._run_jobs(self.node.scheduler.time())
         except MustStop as error:
-            self.fail(error)
-        self.wake()
+            self.node.fail(error)
+        self.node.wake()
 
     def _run_jobs(self, now: float) -> None:
         """What is due at every tick, at every sweep, and about once a second."""
-        self.raft.tick()
+        self.node.raft.tick()
         self.lease.tick()
         self.applier.apply_soon()
         self._watch_loop(now)
@@ -66,24 +572,24 @@ class Replica(Parts):
         self.history.look()
         self.handover.slow_disk.tick()
         if self._ticks % SWEEP_TICKS == 0:
-            has_leader = self.raft.leader_id is not None
-            self.pending.sweep(now, self.raft.log.commit_index, has_leader=has_leader)
+            has_leader = self.node.raft.leader_id is not None
+            self.pending.sweep(now, self.node.raft.log.commit_index, has_leader=has_leader)
             self.renewals.sweep(now)
             self.commits.sweep(now)
             self.deletions.measure(now)
             self.peers.look(now)
             self.lag.learn_start()
-            stalled_s = now - self._saves[0] if self._saves else 0.0
+            stalled_s = self.driver.save_wait_s(now)
             self.lag.tick(SWEEP_TICKS, stalled_s)
             self._watch_disk(stalled_s)
             self._watch_isolation(stalled_s)
-            if self.cluster_id:
+            if self.node.cluster_id:
                 self.outage.look()
                 self.upgrade.run()
                 self.membership_manager.run(now)
                 self.autopilot.run(now)
                 self.handover.run(now)
-        if self._ticks % (4 * SWEEP_TICKS) == 0 and self.cluster_id:
+        if self._ticks % (4 * SWEEP_TICKS) == 0 and self.node.cluster_id:
             self.upkeep.run(now)
             self.sessions.reap()
             self.comparison.run(now)
@@ -94,170 +600,114 @@ class Replica(Parts):
 
         Nothing else needs to be done: others may lead by now, and no read is answered without a round.
         """
-        stalled = now - self._ticked_at - self.settings.tick_s
+        stalled = now - self._ticked_at - self.node.settings.tick_s
         self._ticked_at = now
-        if stalled > self.settings.election_ticks * self.settings.tick_s / 2:
-            self.trace("loop_stalled", {"seconds": round(stalled, 3)})
+        if stalled > self.node.settings.election_ticks * self.node.settings.tick_s / 2:
+            self.node.trace("loop_stalled", {"seconds": round(stalled, 3)})
 
     def _watch_disk(self, stalled_s: float) -> None:
         """Transfer leadership if the disk hangs: the node would keep leading but serve no write (RC-69)."""
         if (
-            stalled_s > self.settings.disk_stall_s
-            and self.is_leader
-            and not self.raft.is_transferring
+            stalled_s > self.node.settings.disk_stall_s
+            and self.node.is_leader
+            and not self.node.raft.is_transferring
         ):
-            self.trace("disk_stalled", {"seconds": round(stalled_s, 3), "term": self.raft.term})
+            self.node.trace(
+                "disk_stalled", {"seconds": round(stalled_s, 3), "term": self.node.raft.term}
+            )
             self.leadership.transfer_here(None, lambda _value, _error: None)
 
     def _watch_isolation(self, stalled_s: float) -> None:
         """Notify long waits and stale reads when new entries no longer reach this node's store."""
-        hung_s = stalled_s if stalled_s > self.settings.disk_stall_s else 0.0
+        hung_s = stalled_s if stalled_s > self.node.settings.disk_stall_s else 0.0
         # A leader's data is never behind an acknowledged write.
-        behind_s = 0.0 if self.is_leader else max(hung_s, self.lag.own_stuck_s)
+        behind_s = 0.0 if self.node.is_leader else max(hung_s, self.lag.own_stuck_s)
         self.contact.stalled_ms = int(behind_s * 1000)
         self.isolation.update(behind_s > 0 or self.contact.lost_ms() >= LEADERLESS_MS)
 
-    # -- the turn -----------------------------------------------------------------------------------
+    # -- callbacks that involve several components --------------------------------------------------
 
-    def go_on(self) -> None:
-        """See ``Node``. Most of what followers answer, and half of what the disk reports, changes nothing."""
-        raft = self.raft
-        if not self._turn_due and (
-            raft.has_ready(apply=False)
-            or self._may_apply
-            or (raft.role, raft.term, raft.leader_id) != self._known
-            or self.deletions.count  # each turn looks whether it is their time
-        ):
-            self.wake()
+    def _when_restore_prepared(self, done: Done[Any]) -> None:
+        """After the read this node has applied all pieces that anybody was told of."""
+        self.read(Consistency.CONSISTENT, lambda _view, _error: self.restorer.when_prepared(done))
 
-    @property
-    def _may_apply(self) -> bool:
-        """Whether there are entries to apply, and none of them is better left for later."""
-        return self.raft.has_committed and self.applier.wants_entries
+    def _serve_pod(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+        self.read(Consistency.STALE, lambda _view, _error: done(pods.describe(self.node), None))
 
-    def _turn(self) -> None:
-        self._turn_due = False
-        if self.stopped:
-            return
+    def _serve_value(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+        key = payload if type(payload) is bytes else b""
+        self.read(
+            Consistency.STALE, lambda _view, _error: done(pods.value_of(self.node, key), None)
+        )
+
+    def _session_changed(self, index: int, session_id: str, session: Session | None) -> None:
+        self.session_watches.changed(index, session_id.encode(), not session_id)
+        self.sessions.changed(index, session_id, session)
+
+    def _registry_changed(self, index: int, name: bytes) -> None:
+        self.registry_watches.changed(index, name, not name)
+
+    def _applied(self, membership_changed: bool) -> None:
+        """Entries have reached the store: tell whoever waits for what they changed."""
+        self._wake_watchers()
+        if membership_changed:
+            self.peers.refresh()
+            self.registrar.members_changed()
+        self.commits.sweep(self.node.scheduler.time())
+
+    def _is_watched(self) -> bool:
+        return bool(
+            self.watches.count
+            or self.session_watches.count
+            or self.registry_watches.count
+            or self.event_watches.count
+        )
+
+    def _wake_watchers(self) -> None:
+        """Call everybody whom the changes noted by now concern."""
+        self.watches.wake(self.node.store.data_index)
+        self.session_watches.wake()
+        self.registry_watches.wake()
+        self.event_watches.wake()
+
+    def _close_requests(self, closing: bool) -> bool:
+        """Refuse new requests, or take them again. Returns whether any is open."""
+        self.intake.closing = closing
+        return bool(self.pending.count or self.renewals.count)
+
+    def _fail_requests(self) -> None:
+        """Answer everybody who waits: this node stops."""
+        self.pending.fail_all()
+        self.renewals.fail_all()
+        self.commits.fail_all()
+
+    def _found_cluster(self, entries: list[Entry], then: Callable[[], None]) -> None:
+        """Write the first entries of a new cluster (RC-55)."""
+        assert self.node.is_empty, "only an empty node founds a cluster"
+        hard_state = HardState(FIRST_TERM, None)
+
+        def saved() -> None:
+            base = LogBase(ZERO, Membership())
+            self.node.raft = self.node.make_raft(hard_state, base, entries, Index(0))
+            voters = len(self.node.raft.membership.voters)
+            self.node.trace("cluster_founded", {"term": FIRST_TERM, "index": 1, "voters": voters})
+            then()
+            # The others adopt the cluster's id first; a poll before that would be lost.
+            delay = FIRST_CAMPAIGN_TICKS * self.node.settings.tick_s
+            self.node.scheduler.call_later(delay, self._campaign)
+
+        self.node.journal.save(hard_state, entries, self.node.if_durable(saved))
+
+    def _campaign(self) -> None:
+        if not self.node.stopped and self.node.raft.leader_id is None:
+            self.node.raft.campaign()
+            self.node.wake()
+
+    def step_snapshot(self, message: InstallSnapshot) -> None:
+        """A whole snapshot is durable here: the core decides at once."""
         try:
-            self.leader_clock.follow()
-            self.renewals.flush()
-            self.dispatcher.flush()
-            self._drain()
-            self.dispatcher.answer_reads()
-            self.renewals.answer()
-            self._send_outbox()
-            self._notice_changes()
-            self._save()
+            self.node.raft.step(message)
         except MustStop as error:
-            self.fail(error)
-        except AssertionError:
-            raise  # the agent ends the process
-        except Exception as error:
-            # Half a turn: what was not saved, sent or applied would never be.
-            raise InvariantBroken(f"a turn broke off: {error!r}") from error
-
-    def _drain(self) -> None:
-        self.applier.resume()
-        while not self.stopped:
-            apply = self._may_apply
-            if not self.raft.has_ready(apply=apply):
-                break
-            self._handle(self.raft.ready(apply=apply))
-        if not self.stopped:
-            self.preparer.resume()
-
-    def _handle(self, ready: Ready) -> None:
-        """Save, send, apply, answer: the contract of ``raft.rawnode``."""
-        if ready.snapshot is not None:
-            self._save()
-            if ready.hard_state is not None:
-                # A crash between the two must not leave a log of a later term than the hard state.
-                self.journal.save(ready.hard_state, (), self.journal_done)
-            base = LogBase(ready.snapshot.last, ready.snapshot.membership)
-            self.journal.reset(base, self.journal_done)
-        if ready.needs_disk:
-            self._unsaved.append(ready)
-        for message in ready.messages:
-            self._post(message)
-        if ready.snapshot is not None:
-            self.applier.abandon()
-            self.restorer.discard()
-            self.pending.skipped_to(ready.snapshot.last.index)
-            self.commits.skipped_to(ready.snapshot.last.index)
-            self.receiver.accepted(ready.snapshot)
-            self.peers.refresh()
-        if ready.committed:
-            self._send_outbox()  # new entries need not wait until others are applied and answered
-            self._apply(ready.committed)
-        for index, reads in ready.reads:
-            self.dispatcher.reads_confirmed(index, reads)
-        if ready.failed_reads:
-            self.dispatcher.reads_failed(ready.failed_reads)
-
-    def _save(self) -> None:
-        """Give the journal what the turn has to save, in order.
-
-        At the turn's end: the disk thread cannot begin before it anyway, and would interrupt it again and
-        again to get the interpreter.
-        """
-        for ready in self._unsaved:
-            self._saves.append(self.scheduler.time())
-            self.journal.save(ready.hard_state, ready.entries, partial(self._saved, ready))
-        self._unsaved.clear()
-
-    def _saved(self, ready: Ready, error: KvnodeError | None) -> None:
-        """The journal has made a ``Ready`` durable: what depended on it may leave."""
-        if self.stopped:
+            self.node.fail(error)
             return
-        if error is not None:
-            self.fail_disk(error)
-            return
-        self._saves.popleft()
-        for message in self.raft.advance(ready):
-            self._post(message)
-        self._send_outbox()  # the leader waits for it
-        self.go_on()
-
-    def _apply(self, committed: Sequence[Entry]) -> None:
-        self.applier.apply(committed)
-        if self.is_leader and not self._spread_due:
-            self._spread_due = True
-            self.scheduler.call_later(self.settings.commit_spread_s, self._spread_commit)
-
-    def _spread_commit(self) -> None:
-        self._spread_due = False
-        if self.is_leader and not self.stopped:
-            self.raft.spread_commit()
-            self.go_on()
-
-    def _post(self, message: Message) -> None:
-        if isinstance(message, InstallSnapshot):
-            self.sender.start(message)
-        else:
-            self._outbox.setdefault(message.to, []).append(message)
-
-    def _send_outbox(self) -> None:
-        if self._outbox and not self.stopped:
-            outbox, self._outbox = self._outbox, {}
-            for node, messages in outbox.items():
-                self.transport.send(node, messages)
-
-    def _notice_changes(self) -> None:
-        """Look at what the turn changed in who leads and in who is a member."""
-        raft = self.raft
-        known = (raft.role, raft.term, raft.leader_id)
-        if known != self._known:
-            self._known = known
-            self.contact.leader_known(raft.leader_id is not None)
-            self.forwarder.follow(raft.leader_id)
-            if raft.leader_id is not None:
-                self.trace("leader_known", {"term": raft.term, "leader": raft.leader_id})
-            self.peers.refresh()
-        if raft.membership is not self._known_membership:
-            # Also one that was taken back with the log: who is no peer meanwhile gets no answers.
-            self._known_membership = raft.membership
-            self.peers.refresh()
-            self.rollback.members_changed()
-        if self.is_leader and not raft.is_transferring and self.dispatcher.can_go_on:
-            self.wake()  # what stayed behind goes out as soon as there is somebody to take it
+        self.driver.run_cycle()

@@ -185,9 +185,9 @@ def test_what_is_posted_after_the_end_stays_here(cluster: Cluster) -> None:
     stop: Any = lambda _message: replica.fail(InvariantBroken("found on the way"))  # noqa: E731
     replica.sender.start = stop  # type: ignore[method-assign]
     meta = SnapshotMeta(raft.log.base, raft.membership)
-    replica._post(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
-    replica._post(Heartbeat(raft.id, NodeId("n1"), raft.term, Index(0), 0))
-    replica._send_outbox()
+    replica.driver._post(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
+    replica.driver._post(Heartbeat(raft.id, NodeId("n1"), raft.term, Index(0), 0))
+    replica.driver._send_outbox()
     assert messages == []
 
 
@@ -225,7 +225,7 @@ def test_a_turn_that_breaks_off_stops_the_node(
 
     monkeypatch.setattr(leader.replica.leader_clock, "follow", broken)
     with pytest.raises(InvariantBroken, match="a bug"):
-        leader.replica._turn()
+        leader.replica.driver.run_cycle()
 
 
 def test_two_leaders_of_one_term_stop_the_node_that_sees_it(cluster: Cluster) -> None:

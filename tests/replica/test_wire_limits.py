@@ -157,7 +157,7 @@ def test_a_disk_that_hangs_refuses_writes_before_its_queue_ends_the_node() -> No
     cluster = Replicas(1).found()
     leader = cluster.led_by(0)
     last = leader.replica.raft.log.last_index
-    leader.replica.journal.pending = lambda: JOURNAL_CALLS_MAX // 2  # type: ignore[method-assign]
+    leader.journal.pending = lambda: JOURNAL_CALLS_MAX // 2  # type: ignore[method-assign]
     answers = leader.write(b"k")
     cluster.until(lambda: answers.calls)
     assert isinstance(answers.error, Overloaded)

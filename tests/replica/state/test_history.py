@@ -78,7 +78,7 @@ def test_history_is_switched_off_and_on_by_the_leaders_setting() -> None:
     cluster.run(5.0)
     assert node.replica.store.applied_index == index, "said once"
 
-    node.replica.settings = replace(node.replica.settings, history_entries_max=9)
+    node.replica.node.settings = replace(node.replica.settings, history_entries_max=9)
     cluster.run(0.5)
     fill(cluster, node, 5, 9)
     cluster.run(0.5)
