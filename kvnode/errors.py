@@ -1,45 +1,49 @@
-"""Every error that crosses a room's border, in one tree.
+"""The exceptions that kvnode's packages and its Python client raise.
 
     KvnodeError
-    ├── BadRequest                  the caller's fault; nothing was proposed
+    ├── BadRequest                  the request is invalid; nothing was proposed
     │   ├── KeyTooLong
     │   ├── ValueTooLarge
-    │   ├── BadArchive              a snapshot archive is damaged, foreign or hostile
-    │   ├── Compacted               an index outside the window of history that is kept
-    │   ├── TransactionFailed       a key was not as an operation of a transaction wants it
-    │   └── LevelTooLow             a member is too old for it, so nobody may use it yet
-    ├── NotNow                      try again; ``took_effect`` says what became of the request
-    │   ├── NotLeader(leader_id)    certainly not appended
-    │   ├── NoLeader                certainly not appended
-    │   ├── Overloaded              certainly not appended; a queue was full
-    │   │   └── LimitExceeded       … or this one client asks for more than its share
-    │   ├── DiskNearlyFull          certainly not appended; the volume's last space is kept (RC-70)
-    │   ├── LeadershipLost          appended, then the leader changed: unknown
+    │   ├── BadArchive              a snapshot archive is corrupt, unsupported or malicious
+    │   ├── Compacted               an index is outside the retained history
+    │   ├── TransactionFailed       a condition of a transaction was not met
+    │   ├── PermissionDenied        the ACLs deny the request
+    │   └── LevelTooLow             a member's version is too old for the feature
+    ├── NotNow                      temporary; ``took_effect`` tells whether a retry is safe
+    │   ├── NotLeader(leader_id)    not appended
+    │   ├── NoLeader                not appended
+    │   ├── Overloaded              not appended; a queue is full
+    │   │   └── LimitExceeded       one client has exceeded its connection or rate limit
+    │   ├── DiskNearlyFull          not appended; the remaining disk space is reserved (RC-70)
+    │   ├── LeadershipLost          appended, then the leader changed; outcome unknown
     │   ├── Timeout                 the deadline passed
     │   └── PeerUnreachable         the connection to a peer failed
-    │       └── ConnectionRefused   … because nothing listens at its address
-    ├── LockLost                    a lock or session that a program held is not its own any more
-    ├── SettingError                a flag, variable or file member cannot be used
-    ├── MembershipRefused           a guard refused the change; nothing was appended
-    ├── ApiServerFailed             Kubernetes' API server did not say what was asked; never "nothing"
+    │       └── ConnectionRefused   nothing is listening at the address
+    ├── LockLost                    the client no longer holds a lock or session
+    ├── SettingError                a flag, environment variable or config field is invalid
+    ├── MembershipRefused           a safety check rejected the change; nothing was appended
+    ├── ApiServerFailed             a Kubernetes API request failed; not the same as an empty result
     ├── ProtocolError
-    │   ├── LocalProtocolError      our bug
-    │   └── RemoteProtocolError     a bad peer; costs it the connection
-    └── MustStop                    this node must stop
-        ├── DiskFailed              a write or sync failed: never retried (RC-8)
-        │   └── DiskFull            … because there is no space left (RC-70)
-        ├── CorruptLog              a file is not what its checksum says (RC-71)
-        │   ├── VolumeRolledBack    the volume is an old copy of itself (RC-54)
-        │   └── StateDiverged       the data is not what the other members hold (RC-74)
+    │   ├── LocalProtocolError      a bug in this node
+    │   └── RemoteProtocolError     a peer misbehaved; its connection is closed
+    └── MustStop                    fatal; this node must stop
+        ├── DiskFailed              a write or sync failed; never retried (RC-8)
+        │   └── DiskFull            no space is left (RC-70)
+        ├── CorruptLog              a file does not match its checksum (RC-71)
+        │   ├── VolumeRolledBack    the volume was replaced by an older copy (RC-54)
+        │   └── StateDiverged       the data differs from that of the other members (RC-74)
         ├── DirectoryInUse          another process owns the data directory (RC-52)
         ├── ForeignDirectory        the directory belongs to another cluster or format
         │   └── DirectoryTooNew     a newer version has written to it
         ├── Removed                 the cluster removed this incarnation (RC-47)
-        └── InvariantBroken         something that cannot happen did (RC-75)
-            └── VersionTooOld       the log holds what only a newer version understands (RC-29)
+        ├── ClusterReplaced         a recovered cluster has replaced this node's cluster
+        ├── RecoveryUnfinished      ``kvnode operator recover`` was interrupted
+        └── InvariantBroken         an internal invariant was violated (RC-75)
+            └── VersionTooOld       the log contains an entry for a newer version (RC-29)
 
-A write has three outcomes: done, certainly not done, and *unknown* (RC-58). Errors of the *not now*
-family carry the answer in ``took_effect``; a caller may retry blindly only on ``"no"``.
+A write has three possible outcomes: applied, definitely not applied, and *unknown* (RC-58). ``NotNow``
+errors distinguish the last two in ``took_effect``. An unconditional retry is safe only if it is
+``"no"``.
 """
 
 from __future__ import annotations
@@ -50,32 +54,32 @@ TookEffect = Literal["no", "unknown"]
 
 
 class KvnodeError(Exception):
-    """Root of every error that kvnode raises on purpose."""
+    """Base class of all errors that kvnode raises deliberately."""
 
 
 class BadRequest(KvnodeError):
-    """The caller's fault. Nothing was proposed and nothing was stored."""
+    """The request is invalid. Nothing was proposed and nothing was stored."""
 
 
 class KeyTooLong(BadRequest):
-    """A key is longer than the configured bound."""
+    """A key exceeds the configured length limit."""
 
 
 class ValueTooLarge(BadRequest):
-    """A value is larger than the configured bound."""
+    """A value exceeds the configured size limit."""
 
 
 class Compacted(BadRequest):
-    """An index from which the history that is kept does not reach to the present.
+    """The requested index is outside the retained history: either too old or in the future.
 
     Attributes:
-        index: What was asked for.
-        oldest: The lowest index that could have been asked for.
-        newest: The highest.
+        index: The requested index.
+        oldest: The lowest valid index.
+        newest: The highest valid index.
     """
 
     def __init__(self, index: int, oldest: int, newest: int) -> None:
-        """Say what could have been asked for."""
+        """Build the message. Released clients parse it, so its wording must not change."""
         if index > newest:
             text = f"index {index} lies in the future: this cluster is at {newest}"
         else:
@@ -87,83 +91,81 @@ class Compacted(BadRequest):
 
 
 class TransactionFailed(BadRequest):
-    """A key was not as an operation of a transaction wants it. Nothing was changed.
+    """A condition of a transaction was not met. Nothing was changed.
 
     Attributes:
-        failures: The places of those operations, counted from 0, each with why.
+        failures: The zero-based position and the reason of each failed operation.
     """
 
     def __init__(self, failures: tuple[tuple[int, str], ...]) -> None:
-        """Say what each of them wanted."""
         super().__init__("; ".join(f"operation {place}: {why}" for place, why in failures))
         self.failures = failures
 
 
 class BadArchive(BadRequest):
-    """A snapshot archive cannot be used; the text says why. Nothing was changed."""
+    """A snapshot archive is unusable; the message gives the reason. Nothing was changed."""
 
 
 class PermissionDenied(BadRequest):
-    """The access rules do not allow it to whoever asks. Nothing was changed.
+    """The ACLs deny the request. Nothing was changed.
 
     Attributes:
-        lacks: What would be needed, for the log; empty: a token that is known.
+        lacks: The missing permission, for the log. Empty if the request lacks a known token.
     """
 
     def __init__(self, message: str = "Permission denied", *, lacks: str = "") -> None:
-        """Say no more than Consul does."""
+        """The default message is Consul's, and reveals no details."""
         super().__init__(message)
         self.lacks = lacks
 
 
 class LevelTooLow(BadRequest):
-    """The cluster does not use yet what the request needs; the text names the members that are too old."""
+    """The cluster's feature level is too low for the request. The message names the outdated members."""
 
 
 class NotNow(KvnodeError):
-    """The request cannot be answered now.
+    """The request cannot be served at the moment.
 
     Attributes:
-        took_effect: ``"no"`` when the request was certainly not appended to the log, ``"unknown"``
-            when it may have been.
+        took_effect: ``"no"`` if the request was definitely not appended to the log, ``"unknown"`` if it
+            may have been.
     """
 
     took_effect: TookEffect = "no"
 
     def __init__(self, message: str = "", *, took_effect: TookEffect | None = None) -> None:
-        """Keep the message; ``took_effect`` overrides the class's default."""
+        """``took_effect`` overrides the default of the class."""
         super().__init__(message or self.__class__.__name__)
         if took_effect is not None:
             self.took_effect = took_effect
 
 
 class NotLeader(NotNow):
-    """This node does not lead. ``leader_id`` is who does, as far as it knows."""
+    """This node is not the leader. ``leader_id`` is the leader, if this node knows one."""
 
     def __init__(self, leader_id: str | None = None) -> None:
-        """Remember whom to ask instead."""
         super().__init__("not the leader")
         self.leader_id = leader_id
 
 
 STOPPING = "this node is stopping"
-"""What ``NoLeader`` says where a node takes no more requests."""
+"""The message of ``NoLeader`` on a node that no longer accepts requests."""
 
 
 class NoLeader(NotNow):
-    """No leader is known, and none appeared within the time allowed."""
+    """No leader is known, and none was elected before the deadline."""
 
 
 class Overloaded(NotNow):
-    """A bounded queue is full. Refused before anything was appended (RC-67)."""
+    """A queue is full. The request was rejected before anything was appended (RC-67)."""
 
 
 class LimitExceeded(Overloaded):
-    """One client has more connections, or sends more requests, than each may."""
+    """One client has exceeded its connection limit or its rate limit."""
 
 
 class DiskNearlyFull(NotNow):
-    """The volume is nearly full, so writes that add data are refused; the text says how full (RC-70)."""
+    """The volume is nearly full, so writes that add data are rejected (RC-70)."""
 
 
 class LeadershipLost(NotNow):
@@ -173,58 +175,57 @@ class LeadershipLost(NotNow):
 
 
 class Timeout(NotNow):
-    """The deadline passed first."""
+    """The deadline passed before the request completed."""
 
     took_effect: TookEffect = "unknown"
 
 
 class PeerUnreachable(NotNow):
-    """The connection to a peer could not be made, or broke."""
+    """The connection to a peer could not be established, or was lost."""
 
 
 class ConnectionRefused(PeerUnreachable):
-    """A host answers, and nothing listens at the port.
+    """The host is reachable, but nothing is listening on the port. Nothing was sent.
 
     Attributes:
-        address: Where: ``http://host:port``.
+        address: The address, as ``http://host:port``.
     """
 
     def __init__(self, message: str = "", *, address: str = "") -> None:
-        """Nothing was sent."""
         super().__init__(message, took_effect="no")
         self.address = address
 
 
 class LockLost(KvnodeError):
-    """A lock or a session is not held any more, so others may hold it. The text says why."""
+    """The client has lost a lock or session, so another may hold it. The message gives the reason."""
 
 
 class SettingError(KvnodeError):
-    """A flag, a variable or a file member cannot be used. The text begins with its name."""
+    """A flag, environment variable or config field is invalid. The message starts with its name."""
 
 
 class MembershipRefused(KvnodeError):
-    """A guard refused a membership change (RC-43, RC-45). Nothing was appended."""
+    """A safety check rejected a membership change (RC-43, RC-45). Nothing was appended."""
 
 
 class ApiServerFailed(KvnodeError):
-    """Kubernetes' API server could not be asked, or did not say. The text ends in what to do about it."""
+    """A request to the Kubernetes API server failed. The message ends with the suggested fix."""
 
 
 class ProtocolError(KvnodeError):
-    """Two ends disagree about the protocol."""
+    """One side of a connection violated the protocol."""
 
 
 class LocalProtocolError(ProtocolError):
-    """Our own code broke the protocol."""
+    """This node violated the protocol, which is a bug."""
 
 
 class RemoteProtocolError(ProtocolError):
-    """The peer broke the protocol. It costs it the connection, nothing else."""
+    """The peer violated the protocol. At most its connection is closed; this node keeps running."""
 
 
 class MustStop(KvnodeError):
-    """The node cannot go on safely. The process ends with a non-zero code."""
+    """The node cannot continue safely. The process exits with a non-zero status."""
 
 
 class DiskFailed(MustStop):
@@ -232,21 +233,22 @@ class DiskFailed(MustStop):
 
 
 class DiskFull(DiskFailed):
-    """No space left on the device, or a quota is used up (RC-70)."""
+    """The device has no space left, or a quota is exhausted (RC-70)."""
 
 
 class CorruptLog(MustStop):
-    """Durable data is not what its checksum says (RC-71, RC-73)."""
+    """Data on disk does not match its checksum (RC-71, RC-73)."""
 
 
 class VolumeRolledBack(CorruptLog):
-    """This node's volume is older than what its peers have heard of it (RC-54): what it acknowledged and
-    voted since is not there.
+    """This node's volume is older than a state that its peers have seen (RC-54).
+
+    The entries that the node acknowledged and the votes that it cast since then are missing.
     """
 
 
 class StateDiverged(CorruptLog):
-    """This node's data is not what a majority of the members holds at the same index (RC-74)."""
+    """This node's data differs from that of a majority of the voters at the same index (RC-74)."""
 
 
 class DirectoryInUse(MustStop):
@@ -258,19 +260,18 @@ class ForeignDirectory(MustStop):
 
 
 class DirectoryTooNew(ForeignDirectory):
-    """The data directory holds what only a newer version understands. Nothing was changed."""
+    """The data directory requires a newer version of kvnode. Nothing was changed."""
 
 
 class Removed(MustStop):
-    """The cluster removed this incarnation. Its data is set aside at the next start (RC-47, RC-51).
+    """The cluster removed this incarnation. Its data is quarantined at the next start (RC-47, RC-51).
 
     Attributes:
-        served: Whether the node had served as a member since it started. If not, an old volume came
-            back, and the agent may start over at once as a new incarnation.
+        served: Whether the node has served as a member since it started. If not, it was started on an
+            old volume, and the agent may immediately start over as a new incarnation.
     """
 
     def __init__(self, message: str, *, served: bool) -> None:
-        """Keep the text and what the agent needs to decide."""
         super().__init__(message)
         self.served = served
 
@@ -284,8 +285,8 @@ class RecoveryUnfinished(MustStop):
 
 
 class InvariantBroken(MustStop):
-    """Something that cannot happen did. Going on could destroy data (RC-75)."""
+    """An internal invariant was violated. Continuing could destroy data (RC-75)."""
 
 
 class VersionTooOld(InvariantBroken):
-    """An entry is of a kind or form that only a newer version understands (RC-29). Nothing was changed."""
+    """A log entry has a type or format that requires a newer version (RC-29). Nothing was changed."""

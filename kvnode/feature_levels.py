@@ -1,25 +1,26 @@
-"""Feature levels: what a cluster may use, which is what its oldest member understands.
+"""Feature levels: a cluster uses only the features that its oldest member supports.
 
-During a rolling update a cluster runs two versions, and the older one stops at an entry that it cannot read.
-So everything new that is written to the log or the store, or sent to peers, has a *level*. Each node tells
-its peers the highest level that it understands (``LEVEL``). Once all members have understood a higher one for
-a while, the leader writes that level into the log (``kvnode.replica.membership.upgrade``), and from that
-entry on it is used. Level 0 is what version 0.1.0 understands, which has no notion of levels.
+During a rolling update a cluster runs two versions, and the older one stops at any entry that it cannot
+decode. Everything new in the log, the store or the peer protocol therefore has a *level*. Each node
+announces the highest level that it supports (``LEVEL``). Once all members have supported a higher level
+for some time, the leader writes that level to the log (``kvnode.replica.membership.upgrade``), and it
+is in effect from that entry on. Level 0 is version 0.1.0, which predates feature levels.
 
-To add something new:
+To add a feature:
 
-1. Take ``LEVEL`` if no release has it yet; else raise it by one, and name the release in ``RELEASES``.
-2. A command: put ``@since(2)`` before its class. A field of a command or record: to the end of its class,
-   with a default, and its name into the decorator, ``@since(retries=2)``. It is written only where it is not
-   the default, so older nodes read the rest. A new value of an old field: ``@since(mode={Mode.MOVE: 2})``.
-3. A kind of frame or Raft message, a method between peers, a table or a form of record: a line in ``LEVELS``
-   of its module. A method is asked only of peers whose ``Hello.level`` has it; rows follow from commands, but
-   ``RestorePiece`` brings some ready-made: what is new in them waits in ``kvnode.backup.archive.load``.
-4. An entry that is to *do* something else than before: let its handler ask ``control.read_level(batch.get)``.
-5. Run ``pytest tests/wire_formats``: it prints the lines that ``tests/wire_formats/formats.txt`` lacks.
+1. Use ``LEVEL`` if it is unreleased. Otherwise increment it, and add the release to ``RELEASES``.
+2. For a command, decorate its class with ``@since(2)``. For a field of a command or record, append it to
+   the class with a default, and name it in the decorator: ``@since(retries=2)``. The field is omitted while
+   it has its default, so older nodes can read the rest. For a new value of an existing field, write
+   ``@since(mode={Mode.MOVE: 2})``.
+3. For a frame type, Raft message, peer method, table or record format, add a line to ``LEVELS`` in its
+   module. Call a method only on peers whose ``Hello.level`` supports it. Rows normally result from commands,
+   but ``RestorePiece`` carries encoded rows, so ``kvnode.backup.archive.load`` must check their level.
+4. To change the effect of an existing entry, check ``read_level(batch.get)`` in its handler.
+5. Run ``pytest tests/wire_formats``. It prints the lines to add to ``tests/wire_formats/formats.txt``.
 
-Nothing else is needed: a request that comes too early is refused on every node, with the names of the members
-that are too old (``LevelTooLow``).
+Nothing else is needed. Until the level is in effect, every node rejects the request with
+``LevelTooLow``, which names the outdated members.
 """
 
 from __future__ import annotations
@@ -28,37 +29,37 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
 LEVEL: Final = 2
-"""The highest level that this build understands; it understands all below."""
+"""The highest level that this build supports. It also supports all lower levels."""
 RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0"}
-"""The first release that understands each level."""
+"""The first release that supports each level."""
 
 T = TypeVar("T", bound=type)
 
 
 class _Shape(NamedTuple):
-    """What is new in a class of values."""
+    """The levels that ``since`` has declared for one class."""
 
     level: int
-    """Of every such value."""
+    """The level that every instance requires."""
     fields: tuple[tuple[int, int, Any], ...]
-    """Of new fields: position, level, default."""
+    """The position, level and default of each new field."""
     values: tuple[tuple[int, Mapping[int, int]], ...]
-    """Of old fields with new values: position, level of each."""
+    """For each existing field with new values, its position and the level of each such value."""
     written: int
     """Number of fields that are always written."""
     defaults: tuple[Any, ...]
-    """Of all fields, by position."""
+    """The defaults of all fields, by position."""
 
 
 _SHAPES: Final[dict[type, _Shape]] = {}
 
 
 def since(level: int = 0, /, **fields: int | Mapping[int, int]) -> Callable[[T], T]:
-    """Declare from which level on a class of values, or some of its fields, may be used.
+    """Declare the level that a ``NamedTuple`` class, or some of its fields, requires.
 
     Args:
-        level: Of the class.
-        fields: The level of a new field, or of each new value of an old one.
+        level: The level of the class itself.
+        fields: The level of a new field, or a mapping from new values of an existing field to levels.
     """
 
     def declare(kind: T) -> T:
@@ -66,7 +67,7 @@ def since(level: int = 0, /, **fields: int | Mapping[int, int]) -> Callable[[T],
         defaults: dict[str, Any] = kind._field_defaults  # type: ignore[attr-defined]
         new = {name: since for name, since in fields.items() if isinstance(since, int)}
         written = len(names) - len(new)
-        assert set(names[written:]) == set(new), "new fields go to the end"
+        assert set(names[written:]) == set(new), "new fields must come last"
         _SHAPES[kind] = _Shape(
             level,
             tuple([(names.index(name), at, defaults[name]) for name, at in new.items()]),
@@ -86,9 +87,9 @@ def since(level: int = 0, /, **fields: int | Mapping[int, int]) -> Callable[[T],
 
 
 def is_touched(kind: Any) -> bool:
-    """Whether values of a class may need a level above 0: it, or what its fields hold, was declared.
+    """Whether instances of a class may require a level above 0, directly or through a nested type.
 
-    Others need neither ``level_of`` nor ``as_written``, which saves time on the hot path.
+    Other classes need neither ``level_of`` nor ``as_written``, which saves time on the hot path.
     """
     if kind in _SHAPES:
         return True
@@ -99,7 +100,7 @@ def is_touched(kind: Any) -> bool:
 
 
 def level_of(value: object) -> int:
-    """Return the level that a value and everything in it needs."""
+    """Return the highest level that a value or any nested value requires."""
     if not isinstance(value, tuple):
         return 0
     needed = 0
@@ -115,9 +116,9 @@ def level_of(value: object) -> int:
 
 
 def as_written(value: Any) -> Any:
-    """Return a value as plain tuples, without new fields at the end that have their default.
+    """Convert a value to plain tuples, omitting trailing new fields that have their default.
 
-    So an older node can read it, and checksums are the same as without these fields.
+    Older nodes can decode the result, and its checksum is the same as before the fields were added.
     """
     if not isinstance(value, tuple):
         return value
@@ -126,7 +127,7 @@ def as_written(value: Any) -> Any:
             if isinstance(inner, tuple):
                 break
         else:
-            return value  # there may be thousands of these
+            return value  # avoid the copy: there may be thousands of these
     shape = _SHAPES.get(type(value))
     size = len(value)
     if shape is not None:
@@ -136,18 +137,21 @@ def as_written(value: Any) -> Any:
 
 
 def release_of(level: int) -> str:
-    """Name the releases that understand a level, as far as this release knows."""
+    """Describe the releases that support a level, such as "0.2.0 or newer"."""
     return f"{RELEASES[level]} or newer" if level in RELEASES else f"newer than {RELEASES[LEVEL]}"
 
 
 def version_of(version: str) -> str:
-    """Return the version that a node told; 0.1.0 tells none."""
+    """Return the version that a node reported, or 0.1.0, which reports none."""
     return version or RELEASES[0]
 
 
 def too_old(name: str, version: str, level: int) -> str:
-    """Explain that a cluster's level is too high for a node; an empty ``version`` is 0.1.0."""
+    """Return the error message for a node that does not support its cluster's level.
+
+    An empty ``version`` means 0.1.0.
+    """
     return (
-        f"{name} runs kvnode {version_of(version)}, and its cluster uses what only kvnode "
-        f"{release_of(level)} understands: start that version there"
+        f"{name} runs kvnode {version_of(version)}, but its cluster requires kvnode "
+        f"{release_of(level)}: start that version there"
     )

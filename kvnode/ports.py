@@ -1,10 +1,9 @@
-"""The seams between the driver and the outside world.
+"""The interfaces between a replica and the outside world: clock, disk and network.
 
-The driver (``kvnode.replica``) is plain synchronous code: it is called, it calls these ports, it
-returns. Time, the disk and the network are handed to it, so that the simulator runs the very same
-code on virtual time with a faulty disk and network. Nothing below may be called from another thread,
-and no port calls back into the driver from inside a call that the driver makes: completions always
-arrive in a later turn of the loop.
+``kvnode.replica`` is synchronous code that does all I/O through these interfaces, so the simulator can
+run it unchanged on virtual time with a faulty disk and network. Unless stated otherwise, they may be
+called only from the event-loop thread. An implementation never calls back into the replica during a
+call from the replica: callbacks always run in a later event-loop iteration.
 """
 
 from __future__ import annotations
@@ -20,35 +19,35 @@ from kvnode.raft.types import Entry, HardState, LogId, Membership, NodeId, Snaps
 T = TypeVar("T")
 
 Done = Callable[[T | None, KvnodeError | None], None]
-"""A completion: called exactly once, with a value and None, or with None and an error."""
+"""A completion callback. It is called exactly once, with ``(value, None)`` or ``(None, error)``."""
 
 
 class Timer(Protocol):
-    """A pending call; ``asyncio.TimerHandle`` is one."""
+    """A scheduled call, such as an ``asyncio.TimerHandle``."""
 
     def cancel(self) -> None:
-        """Do not call. Idempotent, also after the call."""
+        """Cancel the call. Has no effect if it has already run or been cancelled."""
         ...
 
 
 class Scheduler(Protocol):
-    """Monotonic time and later calls; an ``asyncio`` loop is one."""
+    """A monotonic clock that can schedule calls, such as an ``asyncio`` event loop."""
 
     def time(self) -> float:
-        """Seconds of a monotonic clock with no defined start."""
+        """Return monotonic time in seconds from an arbitrary starting point."""
         ...
 
     def call_soon(self, callback: Callable[..., object], *args: Any) -> object:
-        """Call in the next turn of the loop, in order."""
+        """Schedule a call for the next event-loop iteration. Calls run in the order of scheduling."""
         ...
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any) -> Timer:
-        """Call after ``delay`` seconds."""
+        """Schedule a call in ``delay`` seconds."""
         ...
 
 
 class Scale(NamedTuple):
-    """How large a StatefulSet is to be. Its pods are called ``name-ordinal``."""
+    """The desired size of a StatefulSet, whose pods are named ``name-ordinal``."""
 
     name: str
     replicas: int
@@ -57,17 +56,18 @@ class Scale(NamedTuple):
     """``spec.ordinals.start``."""
 
     def ordinal(self, node_name: str) -> int | None:
-        """Return the ordinal of one of its pods; None for any other name."""
+        """Return the ordinal of a pod of this StatefulSet, or None for any other name."""
         stem, _, digits = node_name.rpartition("-")
         if stem != self.name or not re.fullmatch("0|[1-9][0-9]{0,8}", digits):
             return None
         return int(digits)
 
     def is_surplus(self, node_name: str) -> bool:
-        """Whether a pod of this name is one too many.
+        """Whether the named pod is beyond the desired size.
 
-        Never with 0 replicas: who stops everything wants to start it again. Never below the first
-        ordinal: such pods may be another cluster's part of the same Raft group.
+        Always false with 0 replicas, because an operator who stops all pods intends to restart them.
+        Also false below the first ordinal, because such pods may be members of the same Raft group that
+        run in another Kubernetes cluster.
         """
         ordinal = self.ordinal(node_name)
         return (
@@ -78,7 +78,9 @@ class Scale(NamedTuple):
 
 
 ScaleSource = Callable[[Done[Scale]], None]
-"""Asks anew how large this node's StatefulSet is to be; answers within seconds, ``ApiServerFailed`` else."""
+"""Fetches the current desired size of this node's StatefulSet. Completes within seconds, or fails with
+``ApiServerFailed``.
+"""
 
 
 class LogBase(NamedTuple):
@@ -89,7 +91,7 @@ class LogBase(NamedTuple):
 
 
 class Recovered(NamedTuple):
-    """What a node finds on its disk at start."""
+    """The durable Raft state that a node reads from disk at startup."""
 
     hard_state: HardState
     base: LogBase
@@ -98,16 +100,18 @@ class Recovered(NamedTuple):
 
 
 JOURNAL_CALLS_MAX = 100_000
-"""Calls that may wait in a journal: one more ends the node. A leader takes no writes from half of it on."""
+"""Maximum number of queued journal calls; exceeding it stops the node. A leader rejects writes once
+half of it is reached.
+"""
 
 
 class Journal(Protocol):
-    """The durable Raft state: log, base and hard state. All work happens in order on one thread.
+    """The durable Raft state: log, log base and hard state. One thread does all work, in order.
 
-    Each call queues work and returns at once; ``done(error)`` is called in a later turn of the loop,
-    in the order of the calls, with None once everything queued up to this call is durable. Calls that
-    wait together share one sync (group commit). After a failure every further call fails with the
-    same ``DiskFailed`` and nothing more is written (RC-8).
+    Each call queues work and returns immediately. ``done(error)`` callbacks run in a later event-loop
+    iteration, in call order, with None once everything queued up to that call is durable. Calls that
+    are queued together share one sync (group commit). After a failure, nothing more is written and
+    every later call fails with the same ``DiskFailed`` (RC-8).
     """
 
     def save(
@@ -118,13 +122,13 @@ class Journal(Protocol):
     ) -> None:
         """Make a hard state and entries durable.
 
-        An entry whose index is not above the log's last one replaces that entry and everything after
-        it. No hard state and no entries: only keeps the order, nothing is synced.
+        An entry at an index that the log already contains replaces that entry and all later ones. A
+        call with neither a hard state nor entries syncs nothing and serves only as an ordering barrier.
         """
         ...
 
     def compact(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
-        """Forget entries up to ``base.last``, which the log holds."""
+        """Discard the entries up to ``base.last``, which must be in the log."""
         ...
 
     def reset(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
@@ -137,7 +141,7 @@ class Journal(Protocol):
 
 
 class PeerBoot(NamedTuple):
-    """One process of a peer; see ``Hello``."""
+    """Identifies one process of a peer; see ``Hello`` for the fields."""
 
     node_id: NodeId
     boot: int
@@ -145,41 +149,42 @@ class PeerBoot(NamedTuple):
 
 
 class IdentityRecord(NamedTuple):
-    """Who this node is; one small file, written whole (RC-9) with a checksum."""
+    """This node's identity, stored in one small checksummed file that is replaced atomically (RC-9)."""
 
     node_id: NodeId
-    """The incarnation id: a uuid made with the data directory."""
+    """The incarnation ID: a UUID generated when the data directory is created."""
     name: str
     cluster_id: str
     """Empty until the node belongs to a cluster; then only disaster recovery changes it."""
     pledge: str
-    """While bootstrapping: JSON of the cluster that this empty node has promised itself to, else
-    empty. A promised node promises itself to no other (RC-55)."""
+    """During bootstrap, the JSON description of the cluster to which this empty node has pledged
+    itself; otherwise empty. A node has at most one pledge at a time (RC-55).
+    """
     boot: int
-    """Raised and synced at each start, before the first message (RC-52)."""
+    """Incremented and synced at each start, before the first message is sent (RC-52)."""
     runs: tuple[int, ...] = ()
-    """See ``Hello``; this process's is stored before the first message, too."""
+    """See ``Hello.runs``. The current run is also stored before the first message is sent."""
     peers: tuple[PeerBoot, ...] = ()
-    """The newest process of each member that was heard of (RC-54)."""
+    """The most recent known process of each member (RC-54)."""
     level: int = 0
-    """The highest feature level that these data may be of (``kvnode.feature_levels``)."""
+    """The highest feature level that the data may use (``kvnode.feature_levels``)."""
     promise_ms: int = 0
-    """The longest promise that this node may have given a leader (``kvnode.raft.lease``)."""
+    """The longest lease promise that this node may have given a leader (``kvnode.raft.lease``)."""
 
 
 class IdentityStore(Protocol):
-    """Keeps the identity record."""
+    """Durable storage for the identity record."""
 
     record: IdentityRecord
 
     def save(
         self, cluster_id: str, pledge: str, done: Callable[[KvnodeError | None], None]
     ) -> None:
-        """Store both durably; ``record`` shows them once ``done`` was called."""
+        """Store the cluster ID and the pledge durably. ``record`` reflects them once ``done`` is called."""
         ...
 
     def set_aside(self, done: Callable[[KvnodeError | None], None]) -> None:
-        """Mark the directory so that the next start sets its data aside (never deletes it) and
+        """Mark the data directory so that the next start quarantines its data, without deleting it, and
         begins as a new incarnation with an empty log (RC-51).
         """
         ...
@@ -191,7 +196,7 @@ class IdentityStore(Protocol):
         ...
 
     def raise_level(self, level: int, done: Callable[[KvnodeError | None], None]) -> None:
-        """Store ``record.level`` durably: versions that do not understand it refuse to start here."""
+        """Store ``record.level`` durably. Versions that do not support it then refuse to start."""
         ...
 
     def promise(self, promise_ms: int, done: Callable[[KvnodeError | None], None]) -> None:
@@ -199,103 +204,105 @@ class IdentityStore(Protocol):
         ...
 
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:
-        """Keep every later process from starting on these data, and say why (RC-54).
+        """Prevent any later process from starting on this data, with ``text`` as the reason (RC-54).
 
-        Errors: ``DirectoryInUse`` when another process has started on them meanwhile; nothing was done.
+        Fails with ``DirectoryInUse``, and changes nothing, if another process has already started on
+        it.
         """
         ...
 
 
 class Worker(Protocol):
-    """Runs slow work (engine flush, snapshot reading and loading) off the loop, one job at a time."""
+    """Runs slow jobs (engine flushes, reading and loading snapshots) off the event loop, one at a time."""
 
     def submit(self, job: Callable[[], T], done: Done[T]) -> None:
-        """Run ``job`` in order on the worker; ``done`` is called later, on the loop.
+        """Queue ``job`` on the worker. ``done`` is called later, on the event loop.
 
-        An exception that is no ``KvnodeError`` arrives wrapped as ``InvariantBroken``.
+        An exception that is not a ``KvnodeError`` is wrapped in ``InvariantBroken``.
         """
         ...
 
 
 class SnapshotStore(Protocol):
-    """Received snapshots on disk. Every method is slow and is called from ``Worker`` jobs only."""
+    """Disk storage for received snapshots. All methods are slow; call them only from ``Worker`` jobs."""
 
     def begin(self, meta: SnapshotMeta) -> SnapshotWriter:
-        """Start to receive; replaces any unfinished one."""
+        """Start writing a snapshot, replacing any incomplete one."""
         ...
 
     def complete(self) -> tuple[SnapshotMeta, str] | None:
-        """Return the finished, not yet discarded snapshot and its handle, or None."""
+        """Return the metadata and handle of the complete snapshot, or None if there is none."""
         ...
 
     def read(self, handle: str) -> Iterator[bytes]:
-        """Yield its chunks again, each checked.
+        """Yield the chunks of a complete snapshot, verifying each one.
 
         Raises:
-            CorruptLog: A chunk is not what was written.
+            CorruptLog: A chunk is corrupt.
         """
         ...
 
     def discard(self) -> None:
-        """Remove the finished snapshot, after the store and the log hold its state."""
+        """Delete the complete snapshot. Call this only once the store and the log reflect its state."""
         ...
 
 
 class SnapshotWriter(Protocol):
-    """One snapshot being received."""
+    """Writes one incoming snapshot to disk."""
 
     def write(self, chunk: bytes) -> None:
-        """Append a chunk; not synced yet."""
+        """Append a chunk without syncing it."""
         ...
 
     def commit(self) -> None:
-        """Sync, rename, sync the directory: from here on the snapshot survives a crash (RC-9)."""
+        """Sync and rename the file, then sync the directory, so that it survives a crash (RC-9)."""
         ...
 
     def abort(self) -> None:
-        """Remove what was written. Idempotent, nothing after ``commit``."""
+        """Delete the partial file. Idempotent, and has no effect after ``commit``."""
         ...
 
 
 class Hello(NamedTuple):
-    """How a node introduces itself on every connection (RC-49 … RC-55)."""
+    """The handshake with which a node identifies itself on every connection (RC-49 … RC-55)."""
 
     protocol: int
     cluster_id: str
-    """Empty before the node belongs to a cluster."""
+    """Empty until the node belongs to a cluster."""
     node_id: NodeId
     name: str
     boot: int
-    """Number of this process start; rises with each start of one incarnation (RC-52)."""
+    """The boot counter, which increases with each start of an incarnation (RC-52)."""
     address: str
-    """``host:port`` where the node's peer port can be reached; looked up again at each dial."""
+    """The ``host:port`` of the node's peer port. The host is resolved again for each connection."""
     http_address: str
     expect: int
-    """``--bootstrap-expect``, 0 when not given."""
+    """The value of ``--bootstrap-expect``, or 0 if it is not set."""
     runs: tuple[int, ...] = ()
-    """A number that each process draws at random: this one's, the one's before it on the same volume, and
-    so on for some. Who lacks a run that was heard of lives on a copy of the volume (RC-52, RC-54).
-    Empty: nobody to be remembered, or from a build that has none."""
+    """The random run IDs of this process and of its recent predecessors on the same volume, newest
+    first. A node that lacks a run known to its peers is running on a copy of its volume (RC-52, RC-54).
+    Empty if the sender should not be tracked, or if its version has no run IDs.
+    """
     term: int = 0
     last_index: int = 0
-    """What this process found on its disk when it started (RC-54)."""
+    """With ``term``, the state that this process found on disk at startup (RC-54)."""
     level: int = 0
-    """The highest feature level that this node understands (``kvnode.feature_levels``)."""
+    """The highest feature level that this node supports (``kvnode.feature_levels``)."""
     cluster_level: int = 0
-    """The level of the cluster, as far as this node knows."""
+    """The cluster's feature level, as far as this node knows."""
     version: str = ""
-    """Of kvnode; empty: 0.1.0."""
+    """The kvnode version. Empty means 0.1.0."""
     stopping: bool = False
-    """It is about to end; False also from a build that does not say so."""
+    """Whether the node is shutting down. Always False from versions without this field."""
     acl_mode: str = ""
     """The node's ACL settings (``kvnode.agent.acl_gaps``). Empty before 0.3.0; older nodes skip the field."""
 
 
 class TransportHandler(Protocol):
-    """What the transport calls in the driver, always in a fresh turn of the loop."""
+    """The callbacks that the transport invokes, always in a new event-loop iteration."""
 
     def on_messages(self, sender: Hello, messages: Sequence[Message]) -> None:
-        """Raft messages from a peer of our own cluster; each message's ``sender`` was checked."""
+        """Handle Raft messages from a peer of this cluster. Each ``sender`` field has been verified."""
         ...
 
     def on_request(
@@ -306,84 +313,93 @@ class TransportHandler(Protocol):
         reply: Callable[[Any], None],
         fail: Callable[[KvnodeError], None],
     ) -> None:
-        """A request; answer exactly once. ``payload`` is plain data, not yet checked."""
+        """Handle a request by calling ``reply`` or ``fail`` exactly once. ``payload`` is unvalidated."""
         ...
 
     def on_peer_hello(self, sender: Hello) -> None:
-        """A peer introduced itself: learn its name, its address and its boot number."""
+        """Handle a peer's handshake, which carries its name, address and boot counter."""
         ...
 
     def on_unreachable(self, node_id: NodeId) -> None:
-        """The connection to a member broke: messages on it may be lost."""
+        """Handle a failed connection to a member. Messages sent on it may have been lost."""
         ...
 
     def accepts_cluster(self, sender: Hello) -> bool:
-        """Whether this node, which belongs to no cluster yet, listens to Raft messages of the
-        sender's: the one that it is promised to, or that it asked to join (RC-55). Asked only while
-        our own ``cluster_id`` is empty and the sender's is not; must be cheap.
+        """Whether this node, which has no cluster yet, accepts Raft messages from the sender's cluster.
+
+        That can only be the cluster it has pledged itself to or asked to join (RC-55). Called only
+        while this node's ``cluster_id`` is empty and the sender's is not. Must be cheap.
         """
         ...
 
     def on_removed(self, cluster_id: str) -> None:
-        """A member of this cluster says that it has removed this incarnation (RC-47): it is our own cluster,
-        or any while we belong to none. Called again for every connection that is refused for it.
+        """Handle a member's report that its cluster has removed this incarnation (RC-47).
 
-        Also called when the cluster was recovered from ours and has replaced it (``kvnode.net.cluster_ids``).
+        The cluster is this node's own, or any cluster if the node has none. Called for every connection
+        that is rejected for this reason, and also when a cluster recovered from this node's cluster has
+        replaced it (``kvnode.net.cluster_ids``).
         """
         ...
 
     def on_rolled_back(self) -> None:
-        """A member of our own cluster says that our volume is older than what it has heard of us
-        (RC-54). Called again for every connection that is refused for it.
+        """Handle a member's report that this node's volume is older than a state it has seen (RC-54).
+
+        Called for every connection that is rejected for this reason.
         """
         ...
 
     def on_snapshot_begin(self, sender: Hello, term: int, meta: SnapshotMeta) -> bool:
-        """A peer wants to stream a snapshot. False refuses it."""
+        """Return whether to accept a snapshot stream from a peer."""
         ...
 
     def on_snapshot_chunk(
         self, sender: Hello, chunk: bytes, done: Callable[[KvnodeError | None], None]
     ) -> None:
-        """One chunk, in order. The next one is asked for only after ``done``: back-pressure."""
+        """Handle the next chunk. For backpressure, the following one is requested only after ``done``."""
         ...
 
     def on_snapshot_end(
         self, sender: Hello, ok: bool, done: Callable[[KvnodeError | None], None]
     ) -> None:
-        """The stream ended. ``ok`` False: it broke off and must be forgotten."""
+        """Handle the end of the stream. If ``ok`` is False, it was interrupted and must be discarded."""
         ...
 
 
 class Transport(Protocol):
-    """Talks to peers by node id, over connections that it makes, keeps and repairs by itself."""
+    """Sends to peers by node ID, and opens, maintains and reopens the connections."""
 
     handler: TransportHandler | None
-    """The driver. Set before the first connection."""
+    """Receives incoming events. Must be set before the first connection."""
     hello: Hello
-    """What this node says of itself; set anew when it changes, and open connections are told."""
+    """This node's handshake. Assigning a new value also sends it on all open connections."""
     is_removed: Callable[[NodeId], bool]
-    """Whether an incarnation may never come back (RC-47)."""
+    """Returns whether an incarnation is barred from ever rejoining (RC-47)."""
     is_rolled_back: Callable[[Hello], bool]
-    """Whether a node that introduces itself lives on an old copy of its volume (RC-54)."""
+    """Returns whether a handshake comes from a node running on an old copy of its volume (RC-54)."""
 
     def set_peers(self, peers: Mapping[NodeId, tuple[str, ...]]) -> None:
-        """Set the peers to stay connected with, and where each may be found (``host:port``, best
-        first). Connections to nodes no longer listed are closed.
+        """Set the peers to stay connected to, each with its ``host:port`` addresses, best first.
+
+        Connections to nodes that are no longer listed are closed.
         """
         ...
 
     def send(self, to: NodeId, messages: Sequence[Message]) -> None:
-        """Send Raft messages, best effort: dropped when not connected or when the peer's queue is
-        full. One frame per call. Heartbeats, votes and their replies take the fast lane (RC-69).
+        """Send Raft messages in one frame, best effort.
+
+        They are dropped if the peer is not connected or its queue is full. Heartbeats, votes and their
+        replies take the fast lane (RC-69).
         """
         ...
 
     def request(
         self, to: NodeId, method: str, payload: Any, timeout_s: float, done: Done[Any]
     ) -> None:
-        """Ask a peer. Errors: ``PeerUnreachable`` (``took_effect="no"`` when it was never written to
-        a connection, else ``"unknown"``), ``Timeout``, or the error that the peer answered.
+        """Call a method on a peer.
+
+        Fails with ``Timeout``, the error that the peer returned, or ``PeerUnreachable``, whose
+        ``took_effect`` is ``"no"`` if the request was never written to a connection and ``"unknown"``
+        otherwise.
         """
         ...
 
@@ -395,7 +411,7 @@ class Transport(Protocol):
         timeout_s: float,
         done: Done[tuple[Hello, Any]],
     ) -> None:
-        """Ask whoever listens at ``host:port`` over a connection of its own, in any cluster state."""
+        """Call a method on the node at ``host:port`` over a separate connection, in any cluster state."""
         ...
 
     def send_snapshot(
@@ -406,11 +422,13 @@ class Transport(Protocol):
         next_chunk: Callable[[Done[bytes]], None],
         done: Callable[[KvnodeError | None], None],
     ) -> None:
-        """Stream a snapshot over a connection of its own. ``next_chunk`` gives the next chunk, an
-        empty one at the end. ``done(None)`` only after the peer said that all of it is durable.
+        """Stream a snapshot over a separate connection.
+
+        ``next_chunk`` supplies each chunk, and an empty one at the end. ``done(None)`` is called only
+        after the peer has confirmed that the whole snapshot is durable.
         """
         ...
 
     def connected(self) -> Mapping[NodeId, bool]:
-        """Which of the peers can be reached now."""
+        """Return whether each peer is currently connected."""
         ...

@@ -1,8 +1,8 @@
-"""Bounds on what nodes send to each other: senders keep to them, and receivers refuse more.
+"""Size limits of the peer protocol. Senders stay within them, and receivers reject anything larger.
 
-The bounds of senders are calculated from those of receivers, since a message that is refused would be sent
-again and again, and its receiver would never catch up. Nodes of version 0.1.0 have the same bounds. A bound
-for receiving may be raised at any time, one for sending only once no such node can be in the cluster.
+The limits for sending are derived from those for receiving, because a rejected message would be resent
+forever and its receiver would never catch up. Version 0.1.0 has the same limits. A receive limit may be
+raised at any time, but a send limit only once no node with the old limit can be in the cluster.
 """
 
 from __future__ import annotations
@@ -10,32 +10,33 @@ from __future__ import annotations
 from typing import Final
 
 FRAME_BYTES_MAX: Final = 8 * 1024 * 1024 + 64 * 1024
-"""One frame, without its header."""
+"""Maximum size of a frame, excluding its header."""
 ENVELOPE_BYTES: Final = 4096
-"""Reserved in a frame for what surrounds one entry, one forwarded command or one row of a snapshot."""
+"""Space reserved in a frame for the encoding around one entry, forwarded command or snapshot row."""
 ARRAY_LEN_MAX: Final = 8192
-"""Elements of any array in a frame."""
+"""Maximum number of elements of any array in a frame."""
 MAP_LEN_MAX: Final = 8192
 
 UNSENT_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Bytes that wait to be sent on one connection. A node takes a peer for dead when twice as many wait for it,
-so no node requests more at a time than this and one frame."""
+"""Limit on the unsent bytes of one connection. A node considers a peer dead when twice this amount is
+queued for it, so no node requests more than this plus one frame at a time.
+"""
 
 ENTRY_BYTES_MAX: Final = FRAME_BYTES_MAX - ENVELOPE_BYTES
-"""The data of one entry, which must fit into a frame to reach other nodes."""
+"""Maximum size of an entry's data. It must fit in one frame to be replicated."""
 ENTRY_OVERHEAD: Final = 64
-"""Bytes counted per entry besides its data: header on disk and on the wire, and the objects in memory."""
+"""Bytes counted per entry in addition to its data, for headers and in-memory objects."""
 APPEND_BYTES_MAX: Final = 1 << 20
-"""Entries in one message, as counted; one entry always fits."""
+"""Maximum size of the entries in one message, including overhead. A single entry may exceed it."""
 APPEND_ENTRIES_MAX: Final = ARRAY_LEN_MAX
-"""Entries in one message, however short they are."""
+"""Maximum number of entries sent in one message."""
 APPEND_ENTRIES_TAKEN_MAX: Final = APPEND_BYTES_MAX // ENTRY_OVERHEAD
-"""Entries that a leader of version 0.1.0 may put into one message: it only counts bytes."""
+"""Maximum number of entries accepted in one message. A 0.1.0 leader limits only their total size."""
 
 MEMBERSHIP_BYTES_MAX: Final = 1024 * 1024
-"""A membership, in an entry or with a snapshot."""
+"""Maximum size of an encoded membership, in an entry or a snapshot."""
 
 ADDRESSES_MAX: Final = 128
-"""Addresses that are asked in one round: more than the largest ``--bootstrap-expect``."""
+"""Maximum number of addresses probed per round. It exceeds the largest ``--bootstrap-expect``."""
 ASKS_MAX: Final = 2 * ADDRESSES_MAX
-"""Addresses that are asked at a time: those of a round, and as many for invitations and pledges."""
+"""Maximum number of concurrent requests by address: one round, plus as many for invitations and pledges."""

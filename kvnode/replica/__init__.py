@@ -1,44 +1,47 @@
-"""The driver: one node's raft core, log, store and peers, put together.
+"""One node of the cluster: connects the Raft core, the log, the store and the peers.
 
-``Replica`` is synchronous call-back code over the ports of ``kvnode.ports``. The agent gives it the
-event loop, the disk's threads and TCP; the simulator gives it virtual time, a faulty disk and a faulty
-network, and runs the very same code.
+``Replica`` is synchronous, callback-based code on top of the interfaces in ``kvnode.ports``. The agent
+supplies the event loop, disk threads and TCP. The simulator supplies virtual time, a faulty disk and a
+faulty network, and runs the same code. There are no tasks or futures: a callback runs in the event-loop
+iteration that determines its result.
 
-Vocabulary: a *turn* takes everything that came in since the last one; the *pending requests* are all that
-have no answer yet; one that is *local only* is never forwarded to the leader; a *pledge* binds an empty node
-to one cluster while it is being bootstrapped.
+Terms: a driver *cycle* processes all input since the previous cycle. A request is *pending* until it
+completes. A *local-only* request is never forwarded to the leader. A *read round* is one exchange of
+heartbeats that confirms the leader (Raft's ReadIndex). A *pledge* binds an empty node to one cluster
+during bootstrap.
 
-Where to look:
+Modules:
 
-- ``node``: what all parts share: the Raft core, the store, disk, clock and network of one node.
-- ``replica``: the turn. ``parts``: builds and connects everything else. ``facade``: what callers see.
-  ``listener``: what the transport tells.
-- ``watches``: who waits for a change of the store. ``status`` and ``pods``: what nodes say of themselves.
-- ``requests``: how requests come in, wait, are forwarded to the leader and answered; what peers may ask.
-- ``membership``: founding, joining, promoting, removing, scaling, stopping; who the members are and where.
-- ``clocks``: what ends by the leader's clock: sessions, checks, keys; lock-delays; the members' health.
-- ``state``: entries reach the store; snapshots, recovery, compaction, comparison of the members' data.
+- ``facade``: the interface for callers. ``replica``: builds the components and runs their periodic jobs.
+- ``node``: the context that all components share. ``driver``: the Raft loop.
+- ``listener``: events from the transport. ``codec``: the encoding of commands and results.
+- ``watches``: change notifications. ``isolation``, ``last_contact``: loss of contact with the leader.
+- ``lease``: lease-based reads. ``status``, ``pods``: the status of this node and of its peers.
+- ``requests``: accepting, queueing, forwarding and completing requests.
+- ``membership``: bootstrap, joining, promotion, removal, scaling, shutdown and peer addresses.
+- ``clocks``: expiry of sessions, checks and keys; lock-delays; the health of members.
+- ``state``: applying entries, snapshots, recovery, compaction and consistency checks.
 
 Invariants:
 
-- The order of ``Ready``: saved before what depends on it leaves; applied only when durable here
-  (``Replica._handle``, ``Replica._saved``).
-- Each request is answered once, and an error says whether it may have taken effect
+- A ``Ready`` is saved before the messages that depend on it are sent, and an entry is applied only once it
+  is durable locally (``Driver._handle``, ``Driver._saved``).
+- Each request completes exactly once, and an error states whether it may have taken effect
   (``requests.pending``; RC-58).
-- A request is forwarded once (RC-59), and retried inside only when it was certainly not appended.
-- Discovery gives addresses to try. It never adds, removes or counts a member (RC-56).
-- A cluster is written only after every expected node has durably pledged itself to it (RC-55).
-- While a snapshot is loaded, or a restore carried out, nothing is applied (RC-38). While a long command is
-  applied, nothing behind it is, and everything else goes on.
-- A key that expires is never deleted before its time is over, nor after it was written anew
-  (``clocks.key_timers``).
-- A session is never ended before its TTL, and what one leader's clock says is not carried on to another
-  (RC-61). A lock-delay may be lengthened, and is never shortened (RC-62).
-- A member is removed for being scaled away only on a fresh, certain answer of the API server, when it asks
-  for it or was silent for a grace, and while a majority of the others answers (``scaling``, ``departure``).
+- A request is forwarded at most one hop (RC-59). A write is retried internally only if it was definitely not
+  appended or has an idempotency key.
+- Discovery only supplies addresses to try. It never adds, removes or counts a member (RC-56).
+- A cluster is created only after every expected node has durably pledged itself to it (RC-55).
+- Nothing is applied while a snapshot or a restore replaces the store (RC-38). A long command delays later
+  entries, but nothing else.
+- A key with a TTL is never deleted early, or after it has been rewritten (``clocks.key_timers``).
+- A session never expires before its TTL, and an expiry is never forwarded to another leader (RC-61). A
+  lock-delay may be extended, but is never shortened (RC-62).
+- A scale-down removes a member only after a recent, conclusive response from the Kubernetes API server, if
+  the member asks for it or has been unreachable for a grace period, and while a majority of the others
+  responds (``membership.scaling``, ``membership.departure``).
 
-Left out on purpose: tasks and futures (completions are plain call-backs in the turn that decided
-them), and read leases.
+``DESIGN.md`` explains the ordering and crash behaviour of the harder parts.
 """
 
 from kvnode.replica.facade import (

@@ -1,9 +1,9 @@
-"""Commands as bytes: what a log entry holds.
+"""Encodes commands for log entries, and results for forwarded writes.
 
-A msgpack array of the command's number and its fields. New fields go to the end with a default, so
-that older entries still decode (RC-28), and are left out where they are the default, so that older nodes can
-read it; an unknown number stops the node (RC-29). What is new waits for its level
-(``kvnode.feature_levels``).
+A command is a msgpack array of its type number and its fields. New fields are appended with a default,
+so that older entries still decode (RC-28), and are omitted while they have that default, so that older
+nodes can decode the entry. An unknown type number stops the node (RC-29). New commands and fields are
+used only once their feature level is in effect (``kvnode.feature_levels``).
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ from kvnode.store.encoding.validation import checker, constructor, is_session_id
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
 
 PAIRS_AT_ONCE: Final = 2000
-"""Of a transaction's outcome: to read so many takes 2 ms."""
+"""Key-value pairs of a transaction result to process per step. Decoding this many takes 2 ms."""
 
 _packer = msgpack.Packer(use_bin_type=True)
 _pack = _packer.pack
 
 _AROUND: Final = (Idempotent, Permitted)
-"""Commands that wrap another one in their field ``command``."""
+"""Commands that wrap another command in their ``command`` field."""
 _INNER_AT: Final = {kind: kind._fields.index("command") for kind in _AROUND}
 _TOUCHED: Final = frozenset(kind for kind in NUMBERS if kind not in _AROUND and is_touched(kind))
 MAY_BE_NEW: Final = (
     _TOUCHED | {Permitted} | ({Idempotent} if _TOUCHED & IDEMPOTENT_KINDS else frozenset())
 )
-"""Commands of which some need a feature level above 0."""
+"""Command types whose instances may require a feature level above 0."""
 _SET: Final = NUMBERS[KvSet]
-"""Most entries are of this kind, and take the shortest way."""
+"""Most entries are of this type, so it has a fast path."""
 _SET_PARTS: Final = 1 + len(KvSet._fields)
-assert KvSet not in _TOUCHED, "it is written as it is"
+assert KvSet not in _TOUCHED, "the fast path encodes all fields"
 
 _NEVER_INSIDE: Final = {
     Idempotent: ((NUMBERS[Idempotent],), (NUMBERS[Permitted],)),
@@ -53,7 +53,7 @@ _CONSTRUCTORS: Final = {number: constructor(kind) for number, kind in KINDS.item
 
 
 def encode(command: Command) -> bytes:
-    """Return the entry data of a command."""
+    """Encode a command as the data of a log entry."""
     data: bytes = _pack((_SET, *command) if type(command) is KvSet else _parts(command))
     return data
 
@@ -68,10 +68,10 @@ def _parts(command: Command) -> tuple[Any, ...]:
 
 
 def decode(data: bytes) -> Command:
-    """Inverse of ``encode``, for data that this cluster wrote.
+    """Decode a command that this cluster wrote, without validating its fields.
 
     Raises:
-        VersionTooOld: An unknown command, or one of another form.
+        VersionTooOld: The command's type or format is unknown.
     """
     parts = msgpack.unpackb(data, use_list=False)
     try:
@@ -80,7 +80,7 @@ def decode(data: bytes) -> Command:
         return _build(parts)
     except TypeError as error:
         raise VersionTooOld(
-            f"the log holds a command of kind {parts[0]} in a form that this version does not know "
+            f"the log holds a command of type {parts[0]} in a format that this version does not support "
             f"({error}): upgrade this node"
         ) from error
 
@@ -90,42 +90,43 @@ def _build(parts: tuple[Any, ...]) -> Command:
     build = _CONSTRUCTORS.get(number)
     if build is None:
         raise VersionTooOld(
-            f"the log holds a command of kind {number}, which this version does not know: upgrade this node"
+            f"the log holds a command of type {number}, unknown to this version: upgrade this node"
         )
     if build in _AROUND:
         at = _INNER_AT[build]
         inner = fields[at] if at < len(fields) else None
         if not isinstance(inner, tuple) or inner[:1] in _NEVER_INSIDE[build]:
-            raise InvariantBroken("the log holds a command around another that is none")
+            raise InvariantBroken("the log holds a wrapper whose inner command is invalid")
         fields[at] = _build(inner)
     command: Command = build(*fields)
     return command
 
 
 def decode_foreign(data: Any, bytes_max: int) -> Command:
-    """``decode`` for data that a peer sent and nobody has checked.
+    """Decode and validate a command received from a peer.
 
-    An entry that no node can apply would stop them all, so nothing of that kind gets past here.
+    An entry that cannot be applied would stop every node, so it must never reach the log.
 
     Raises:
-        RemoteProtocolError: It is no command of ours.
+        RemoteProtocolError: The data is not a valid command.
     """
     if not isinstance(data, bytes) or len(data) > bytes_max:
-        raise RemoteProtocolError("a forwarded command is not bytes, or too large")
+        raise RemoteProtocolError("a forwarded command is too large or is not a byte string")
     try:
         command = decode(data)
         check_command(command)
         if encode(command) == data:
             return command
     except (BadRequest, InvariantBroken, ValueError, TypeError, msgpack.UnpackException) as error:
-        raise RemoteProtocolError(f"a forwarded command cannot be read: {error}") from error
-    raise RemoteProtocolError("a forwarded command is not in its one spelling")
+        raise RemoteProtocolError(f"a forwarded command cannot be decoded: {error}") from error
+    raise RemoteProtocolError("a forwarded command is not canonically encoded")
 
 
 def encode_result(result: Result) -> tuple[Any, int, int]:
-    """Plain data for the way to another node.
+    """Convert a result to plain data that can be sent to a peer.
 
-    What a transaction gave travels as bytes: it may hold more pairs than a frame may hold members.
+    A transaction's outcome is sent as bytes, because it may have more pairs than an array in a frame
+    allows.
     """
     value, index, modify_index = result
     if isinstance(value, TxnOutcome):
@@ -136,13 +137,13 @@ def encode_result(result: Result) -> tuple[Any, int, int]:
 
 
 def is_long(result: Result) -> bool:
-    """Whether it is too long to be encoded in one turn."""
+    """Whether a result is too large to encode in one event-loop iteration."""
     return isinstance(result.value, TxnOutcome) and len(result.value.pairs) > PAIRS_AT_ONCE
 
 
 def encoding_result(result: Result) -> Steps[tuple[Any, int, int]]:
-    """``encode_result`` of one that ``is_long``; yields before each ``PAIRS_AT_ONCE`` pairs."""
-    assert isinstance(result.value, TxnOutcome), "nothing else is long"
+    """Encode a result for which ``is_long`` is true, yielding every ``PAIRS_AT_ONCE`` pairs."""
+    assert isinstance(result.value, TxnOutcome), "only transactions have long results"
     pairs, *rest = result.value.as_plain()
     parts = [_packer.pack_array_header(1 + len(rest)), _packer.pack_array_header(len(pairs))]
     for at in range(0, len(pairs), PAIRS_AT_ONCE):
@@ -153,15 +154,15 @@ def encoding_result(result: Result) -> Steps[tuple[Any, int, int]]:
 
 
 def decode_result(value: Any) -> Result:
-    """``decoding_result`` in one go."""
+    """Decode a result received from a peer, without yielding."""
     return finish(decoding_result(value))
 
 
 def decoding_result(value: Any) -> Steps[Result]:
-    """A ``Result`` that came over the wire; of a long one, yields before each ``PAIRS_AT_ONCE`` pairs.
+    """Decode a result received from a peer, yielding every ``PAIRS_AT_ONCE`` pairs.
 
     Raises:
-        RemoteProtocolError: It is none.
+        RemoteProtocolError: The value is not a valid result.
     """
     if isinstance(value, (list, tuple)) and len(value) == 3:
         answer, index, modify_index = value
@@ -172,7 +173,7 @@ def decoding_result(value: Any) -> Steps[Result]:
                 return Result(Refused(*answer), index, modify_index)
             if type(answer) is bytes:
                 return Result((yield from _decoding_outcome(answer)), index, modify_index)
-    raise RemoteProtocolError("a forwarded answer is no result")
+    raise RemoteProtocolError("the result of a forwarded write is malformed")
 
 
 def _is_refusal(answer: Any) -> bool:
@@ -196,19 +197,19 @@ def _decoding_outcome(data: bytes) -> Steps[TxnOutcome]:
             tuple([_record(*item) for records in more for item in records]),
         )
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise RemoteProtocolError(f"a forwarded answer cannot be read: {error}") from error
+        raise RemoteProtocolError(f"a transaction result cannot be decoded: {error}") from error
     if (
         unpacker.tell() == len(data)
         and all(map(_is_txn_error, outcome.errors))
         and all(map(_is_record, outcome.records))
     ):
         return outcome
-    raise RemoteProtocolError("a forwarded answer is no outcome of a transaction")
+    raise RemoteProtocolError("the result of a forwarded transaction is malformed")
 
 
 def _pair(fields: Any) -> KVPair:
     if tuple(map(type, fields)) != (bytes, bytes, int, int, int, int, str):
-        raise TypeError("a pair has other fields")
+        raise TypeError("a key-value pair has unexpected fields")
     return named(KVPair, fields)
 
 

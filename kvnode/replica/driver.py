@@ -1,9 +1,10 @@
-"""The driver: gives the core its inputs, and does what each ``Ready`` asks, in the one right order.
+"""The Raft loop: feeds the core and handles each ``Ready`` in the order that Raft requires.
 
-A turn is a plain function. Everything that came in since the last one (proposals, reads, messages,
-completions of the disk) is in the core or among the pending requests; the turn takes it all at once, so
-that a whole turn shares one log write, one frame per follower and one read round. Nothing here is a
-task; time, disk and network are the ports of ``kvnode.ports``.
+A *cycle* is one call of ``Driver.run_cycle``, scheduled on the event loop by ``Node.wake``. All input
+since the previous cycle (proposals, reads, messages, disk completions) is waiting in the core or among
+the pending requests. The cycle processes it together, so that it shares one log write, one frame per
+follower and one read round. There are no tasks: time, disk and network are the interfaces in
+``kvnode.ports``.
 """
 
 from __future__ import annotations
@@ -83,9 +84,9 @@ class Driver:
         self._outbox: dict[NodeId, list[Message]] = {}
         self._spread_due = False
         self._unsaved: list[Ready] = []
-        """What this turn has to save."""
+        """The ``Ready`` values that the current cycle has yet to pass to the journal."""
         self._saves: deque[float] = deque()
-        """When each save that the journal has not confirmed yet was queued."""
+        """The time at which each unconfirmed save was queued, oldest first."""
         self._known: tuple[Role, Term, NodeId | None] = (Role.FOLLOWER, Term(0), None)
         self._known_membership = node.raft.membership
 
@@ -94,19 +95,22 @@ class Driver:
         return now - self._saves[0] if self._saves else 0.0
 
     def wake_if_needed(self) -> None:
-        """See ``Node``. Most of what followers answer, and half of what the disk reports, changes nothing."""
+        """Schedule a cycle if the core's latest input left any work.
+
+        Most replies from followers and half of the disk completions leave none.
+        """
         raft = self._node.raft
         if not self._node.is_cycle_due and (
             raft.has_ready(apply=False)
             or self._may_apply
             or (raft.role, raft.term, raft.leader_id) != self._known
-            or self._deletions.count  # each turn looks whether it is their time
+            or self._deletions.count  # every cycle checks whether one is due
         ):
             self._node.wake()
 
     @property
     def _may_apply(self) -> bool:
-        """Whether there are entries to apply, and none of them is better left for later."""
+        """Whether there are committed entries that should be applied now rather than deferred."""
         return self._node.raft.has_committed and self._applier.wants_entries
 
     def run_cycle(self) -> None:
@@ -127,10 +131,10 @@ class Driver:
         except MustStop as error:
             self._node.fail(error)
         except AssertionError:
-            raise  # the agent ends the process
+            raise  # the agent exits the process
         except Exception as error:
-            # Half a turn: what was not saved, sent or applied would never be.
-            raise InvariantBroken(f"a turn broke off: {error!r}") from error
+            # The rest of the cycle's saves, messages and entries would be lost, so the node must stop.
+            raise InvariantBroken(f"unexpected error in the Raft loop: {error!r}") from error
 
     def _drain(self) -> None:
         self._applier.resume()
@@ -143,11 +147,11 @@ class Driver:
             self._preparer.resume()
 
     def _handle(self, ready: Ready) -> None:
-        """Save, send, apply, answer: the contract of ``raft.rawnode``."""
+        """Save, send, apply and serve reads, as the contract of ``raft.rawnode`` requires."""
         if ready.snapshot is not None:
             self._save()
             if ready.hard_state is not None:
-                # A crash between the two must not leave a log of a later term than the hard state.
+                # Save the hard state first, so that a crash cannot leave a log with a later term.
                 self._node.journal.save(ready.hard_state, (), self._node.journal_done)
             base = LogBase(ready.snapshot.last, ready.snapshot.membership)
             self._node.journal.reset(base, self._node.journal_done)
@@ -163,7 +167,8 @@ class Driver:
             self._receiver.accepted(ready.snapshot)
             self._peers.refresh()
         if ready.committed:
-            self._send_outbox()  # new entries need not wait until others are applied and answered
+            # replicate new entries without waiting for older ones to be applied
+            self._send_outbox()
             self._apply(ready.committed)
         for index, reads in ready.reads:
             self._dispatcher.reads_confirmed(index, reads)
@@ -171,10 +176,10 @@ class Driver:
             self._dispatcher.reads_failed(ready.failed_reads)
 
     def _save(self) -> None:
-        """Give the journal what the turn has to save, in order.
+        """Pass the cycle's unsaved state to the journal, in order.
 
-        At the turn's end: the disk thread cannot begin before it anyway, and would interrupt it again and
-        again to get the interpreter.
+        This happens at the end of the cycle. The disk thread could make no progress earlier, and would
+        repeatedly interrupt the cycle to acquire the GIL.
         """
         for ready in self._unsaved:
             self._saves.append(self._node.scheduler.time())
@@ -182,7 +187,7 @@ class Driver:
         self._unsaved.clear()
 
     def _saved(self, ready: Ready, error: KvnodeError | None) -> None:
-        """The journal has made a ``Ready`` durable: what depended on it may leave."""
+        """Send the messages that had to wait until ``ready`` was durable."""
         if self._node.stopped:
             return
         if error is not None:
@@ -191,7 +196,7 @@ class Driver:
         self._saves.popleft()
         for message in self._node.raft.advance(ready):
             self._post(message)
-        self._send_outbox()  # the leader waits for it
+        self._send_outbox()  # the leader is waiting for the acknowledgement
         self.wake_if_needed()
 
     def _apply(self, committed: Sequence[Entry]) -> None:
@@ -221,7 +226,7 @@ class Driver:
                 self._node.transport.send(node, messages)
 
     def _notice_changes(self) -> None:
-        """Look at what the turn changed in who leads and in who is a member."""
+        """Notify components if the cycle changed the leader, the term, the role or the membership."""
         raft = self._node.raft
         known = (raft.role, raft.term, raft.leader_id)
         if known != self._known:
@@ -232,9 +237,9 @@ class Driver:
                 self._node.trace("leader_known", {"term": raft.term, "leader": raft.leader_id})
             self._peers.refresh()
         if raft.membership is not self._known_membership:
-            # Also one that was taken back with the log: who is no peer meanwhile gets no answers.
+            # This includes a change undone by log truncation: only current peers receive replies.
             self._known_membership = raft.membership
             self._peers.refresh()
             self._rollback.members_changed()
         if self._node.is_leader and not raft.is_transferring and self._dispatcher.can_go_on:
-            self._node.wake()  # what stayed behind goes out as soon as there is somebody to take it
+            self._node.wake()  # the leader can now accept requests that are still queued

@@ -1,7 +1,7 @@
-"""What the rooms above see of a replica: requests with completions, and status as plain values.
+"""The interface of a replica for the layers above it: callback-based requests, and status values.
 
-Every completion is a plain call-back in the loop turn that decided it; nobody makes a task per
-request down here. A completion is called exactly once, never from inside the call that asked.
+No task is created per request. A request's callback is called exactly once, in the event-loop iteration
+that determines the result, and never from within the call that submitted the request.
 """
 
 from __future__ import annotations
@@ -24,59 +24,60 @@ class Consistency(Enum):
     """How fresh a read must be (Consul's consistency modes)."""
 
     DEFAULT = "default"
-    """Linearizable. The leader need not ask the others while it has a lease (``read_mode``)."""
+    """Linearizable. A leader with a lease serves it without contacting other nodes (``read_mode``)."""
     CONSISTENT = "consistent"
-    """Linearizable, by the word of a majority."""
+    """Linearizable, and always confirmed by a quorum."""
     STALE = "stale"
-    """This node's own state, whatever it is."""
+    """Served from this node's local state, however old it is."""
 
 
 class ReadView(NamedTuple):
-    """Permission to read ``replica.store`` at this very moment, and how fresh that is (RC-35)."""
+    """Permits an immediate read of ``replica.store``, and describes how stale it may be (RC-35)."""
 
     known_leader: bool
     last_contact_ms: int
-    """Milliseconds since a leader was last heard; 0 on the leader and for linearizable reads. A
-    node that never heard one counts from its start."""
+    """Milliseconds since the last contact with a leader, or since startup if there has been none. 0 on
+    the leader and for linearizable reads.
+    """
 
 
 LINEARIZABLE: Final = ReadView(known_leader=True, last_contact_ms=0)
 
 
 class MemberStatus(NamedTuple):
-    """One member as this node sees it."""
+    """The status of one member, as known to this node."""
 
     node_id: NodeId
     name: str
     address: str
     """Peer address, ``host:port``."""
     http_address: str
-    """Empty when not known."""
+    """Empty if unknown."""
     voter: bool
     leader: bool
     connected: bool
-    """True for the node itself."""
+    """Always true for this node itself."""
     match_index: Index
-    """How far it follows; known on the leader only, else 0."""
+    """The last index replicated to the member. Known only on the leader; 0 elsewhere."""
     read_replica: bool = False
-    """Never becomes a voter."""
+    """Whether the member is a read replica, which never becomes a voter."""
     version: str = ""
-    """Of kvnode, as it introduced itself; empty: not heard of yet."""
+    """The kvnode version from the member's handshake. Empty if there has been none."""
     level: int = 0
-    """The highest feature level that it understands (``kvnode.feature_levels``)."""
+    """The highest feature level that the member supports (``kvnode.feature_levels``)."""
     stuck_s: float = 0.0
-    """For how long it has been behind without getting nearer; 0: it keeps up. Known on the leader only."""
+    """How long the member has lagged without catching up; 0 if it keeps up. Known only on the leader."""
     acl_mode: str = ""
     """See ``Hello.acl_mode``. Empty if the member has not reported it."""
 
 
 class Status(NamedTuple):
-    """One replica's state, for people, probes and metrics."""
+    """The status of one node, for operators, probes and metrics."""
 
     node_id: NodeId
     name: str
     cluster_id: str
-    """Empty before the node belongs to a cluster."""
+    """Empty until the node belongs to a cluster."""
     role: Role
     term: Term
     leader_id: NodeId | None
@@ -85,77 +86,80 @@ class Status(NamedTuple):
     """Empty when no leader is known."""
     commit_index: Index
     applied_index: Index
-    """On a follower up to a tick behind what it knows as committed: nobody reads the store meanwhile."""
+    """May trail ``commit_index`` by up to a tick on a follower whose store is not being read."""
     last_index: Index
     last_term: Term
     first_index: Index
     snapshot_index: Index
-    """Log base: everything up to here is only in the store."""
+    """The log base: entries up to this index have been compacted into the store."""
     snapshot_term: Term
     last_contact_ms: int
     leader_lost_ms: int
-    """For how long no leader has been known; 0 while one is."""
+    """Milliseconds since a leader was last known; 0 while one is."""
     catch_up_index: Index
-    """The commit index that the first leader heard since the start had; 0 before. The node has
-    caught up when ``applied_index`` reached it."""
+    """The commit index of the first leader contacted since startup, or 0 before that contact. The node
+    has caught up once ``applied_index`` reaches it.
+    """
     voters: int
     members: tuple[MemberStatus, ...]
     state: str
-    """``starting``, ``bootstrapping``, ``joining``, ``running``, ``stopping``, ``removed``,
-    ``failed``."""
+    """One of ``starting``, ``bootstrapping``, ``joining``, ``running``, ``stopping``, ``removed`` and
+    ``failed``.
+    """
     reason: str
-    """Why the state is not ``running``, or what is wrong although it is: one sentence for an operator;
-    else empty."""
+    """A sentence for the operator on why the node is not ``running``, or on a problem of a running
+    node. Otherwise empty.
+    """
     behind: str = ""
-    """That this node is behind the leader and gets no nearer: how far, and for how long. Else empty."""
+    """If this node lags without catching up, a description of how far and for how long. Otherwise empty."""
 
 
 class UpgradeStatus(NamedTuple):
-    """How far the members are on their way to a newer version; see ``upgrade``."""
+    """The progress of a rolling upgrade; see ``membership.upgrade``."""
 
     level: int
-    """Of the cluster: what it uses."""
+    """The feature level in effect."""
     next_level: int
-    """The highest level that any member understands: what it will use."""
+    """The highest level that any member supports, which is the target of the upgrade."""
     waiting_for: str
-    """What keeps it from that, for an operator; empty: there is no higher level."""
+    """A description of what blocks the upgrade. Empty if there is no higher level."""
     remaining_s: int
-    """Until the leader raises the level by itself; -1: something else is missing."""
+    """Seconds until the leader raises the level automatically, or -1 if it waits for more than time."""
 
 
 class ServerHealth(NamedTuple):
-    """What the leader thinks of one member; see ``autopilot``."""
+    """The leader's assessment of one member; see ``membership.autopilot``."""
 
     node_id: NodeId
     name: str
     address: str
     alive: bool
-    """Heard within an election time-out."""
+    """Whether the member has responded within an election timeout."""
     leader: bool
     voter: bool
     last_contact_ms: int
     last_term: Term
     last_index: Index
-    """How far its log is known to agree with the leader's."""
+    """The last index at which the member's log is known to match the leader's."""
     healthy: bool
     stable_ms: int
-    """For how long ``healthy`` has been what it is, as far as this leader saw."""
+    """Milliseconds since ``healthy`` last changed, as observed by this leader."""
 
 
 class ClusterHealth(NamedTuple):
-    """What the leader thinks of all members."""
+    """The leader's assessment of all members."""
 
     healthy: bool
     failure_tolerance: int
-    """How many healthy voters may fail before there is no majority."""
+    """The number of healthy voters that can fail without losing the quorum."""
     servers: tuple[ServerHealth, ...]
 
 
 class PodStatus(NamedTuple):
-    """One line of ``GET /pods``."""
+    """One row of ``GET /pods``."""
 
     address: str
-    """Where it was asked, ``host:port`` of the peer port."""
+    """The ``host:port`` of the peer port that was queried."""
     reachable: bool
     error: str
     name: str
@@ -165,70 +169,72 @@ class PodStatus(NamedTuple):
     term: int
     applied_index: int
     lag: int
-    """Entries behind the most advanced pod asked."""
+    """The number of entries by which this pod trails the most advanced pod."""
     keys: int
     digest_index: int
-    """The newest index for which every reachable pod knows its digest; 0: there is none."""
+    """The newest index that every reachable pod has applied, or 0 if ``digest`` is empty."""
     digest: str
-    """32 hex digits: digest of the data at ``digest_index``; equal on equal data. Empty: none."""
+    """The digest of the data at ``digest_index`` as 32 hex digits, equal for equal data. Empty if
+    unknown.
+    """
     version: str = ""
-    """Of kvnode."""
+    """The kvnode version."""
     level: int = 0
-    """The highest feature level that it understands (``kvnode.feature_levels``)."""
+    """The highest feature level that the pod supports (``kvnode.feature_levels``)."""
 
 
 class PodValue(NamedTuple):
-    """What one pod holds under a key, in its own copy of the data."""
+    """The value of a key in one pod's local copy of the data."""
 
     address: str
-    """As in ``PodStatus``."""
+    """The ``host:port`` of the peer port that was queried."""
     value: bytes | None = None
-    """None: there is no such key."""
+    """None if the key does not exist."""
     error: str = ""
-    """Why it is not known; empty: it is."""
+    """Why the value is unknown. Empty on success."""
 
 
 class ReplicaFacade(Protocol):
-    """What ``kvnode.http`` and ``kvnode.agent`` need; ``replica.replica.Replica`` is one."""
+    """The operations that ``kvnode.http`` and ``kvnode.agent`` use. ``Replica`` implements them."""
 
     store: Store
     watches: Watches
-    """Who waits for which change. Register inside a read's ``done`` and no change is missed."""
+    """Watches on keys. Register inside a read's ``done`` callback so that no change is missed."""
     session_watches: Watches
-    """The same for sessions, by their ids."""
+    """Watches on sessions, by session ID."""
     registry_watches: Watches
-    """The same for the registry, by the names of its indexes (``store.commands.catalog.touch``)."""
+    """Watches on the catalog, by index name (``store.commands.catalog.touch``)."""
     event_watches: Watches
-    """The same for events; watch the empty prefix."""
+    """Watches on user events. Watch the empty prefix."""
     isolation: Isolation
     """Reports when the watches stop firing because new entries no longer reach this node."""
 
     def write(self, command: Command, done: Done[Result]) -> None:
-        """Replicate one command, from any node.
+        """Replicate one command. Can be called on any node.
 
-        A node that does not lead forwards once; while no leader is known it holds the request for
-        ``leader_wait_s`` (7 s, as Consul does), then fails with ``NoLeader``.
+        A follower forwards the command to the leader. If no leader is known, the request waits for
+        ``leader_wait_s`` (7 s, as in Consul) and then fails with ``NoLeader``.
 
-        Errors: ``NoLeader``, ``Overloaded``, ``DiskNearlyFull`` (took_effect "no"),
-        ``LeadershipLost``, ``Timeout``, ``PeerUnreachable`` (look at ``took_effect``), ``BadRequest``.
+        After ``BadRequest``, ``NoLeader``, ``Overloaded`` or ``DiskNearlyFull``, nothing was written.
+        After ``LeadershipLost``, ``Timeout`` or ``PeerUnreachable``, check ``took_effect``.
         """
         ...
 
     def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
-        """Wait until this node's store may be read; read it inside ``done``, synchronously."""
+        """Call ``done`` when the store satisfies ``consistency``. Read it synchronously in ``done``."""
         ...
 
     def read_now(self, consistency: Consistency) -> ReadView | None:
-        """Return the permission that ``read`` gives, if it would wait for nothing: stale, or by a lease."""
+        """Return a view if the store can be read without waiting (stale or leased reads), else None."""
         ...
 
     def renew_session(self, session_id: str, done: Done[Session]) -> None:
-        """Restart a session's clock, from any node: no log entry.
+        """Restart a session's TTL. Can be called on any node, and writes no log entry.
 
-        Answered once the leader was confirmed after the call (RC-61). ``done(None, None)``: there is
-        no such session, or it is about to end. An id has 36 characters.
+        Completes after a quorum has confirmed the leader (RC-61). The result is None if the session
+        does not exist or is about to expire. ``session_id`` must have 36 characters.
 
-        Errors: ``NoLeader``, ``Overloaded``, ``BadRequest``. Trying again is always safe.
+        Errors: ``NoLeader``, ``Timeout``, ``Overloaded``, ``BadRequest``. Retrying is always safe.
         """
         ...
 
@@ -240,60 +246,60 @@ class ReplicaFacade(Protocol):
         ...
 
     def status(self) -> Status:
-        """A snapshot of this node's state. Cheap, never blocks."""
+        """Return this node's current status. Cheap, and never blocks."""
         ...
 
     def pods(self, addresses: tuple[str, ...], done: Done[list[PodStatus]]) -> None:
-        """Ask every address (and every known member) for its state; takes at most 2 s."""
+        """Query the status of the given addresses and of all known members. Takes at most 2 s."""
         ...
 
     def pod_values(
         self, key: bytes, addresses: tuple[str, ...], done: Done[list[PodValue]]
     ) -> None:
-        """Ask the same pods for what they hold under a key; takes at most 3 s."""
+        """Query the local value of a key on each node that ``pods`` finds. Takes at most 3 s."""
         ...
 
     def remove_member(self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0) -> None:
-        """Remove a member, through the leader. Errors also: ``MembershipRefused``.
+        """Remove a member through the leader. Fails like ``write``, or with ``MembershipRefused``.
 
-        With ``readmit_s`` (at most an hour) no node of its name is let in again for so long: for pods that
-        are about to be stopped for good.
+        ``readmit_s`` (at most an hour) bars nodes with the same name from joining for that long. Use it
+        for pods that are about to be stopped permanently.
         """
         ...
 
     def transfer_leadership(self, target: NodeId | None, done: Done[Any]) -> None:
-        """Hand leadership to ``target``, or to the most advanced voter."""
+        """Transfer leadership to ``target``, or to the most up-to-date voter if it is None."""
         ...
 
     def autopilot_configuration(self) -> AutopilotConfiguration:
-        """How the leader looks after the members, as this node's store has it."""
+        """Return the autopilot configuration from this node's store."""
         ...
 
     def health(self, done: Done[ClusterHealth]) -> None:
-        """Ask the leader what it thinks of the members. Errors: ``NoLeader``."""
+        """Fetch the leader's assessment of the members' health. Errors: ``NoLeader``."""
         ...
 
     def ask_upgrade(self, done: Done[UpgradeStatus]) -> None:
-        """Ask the leader what an upgrade waits for; without one this node says what it sees."""
+        """Fetch the upgrade status from the leader, or report the local view if there is no leader."""
         ...
 
     def finalize_upgrade(self, done: Done[int]) -> None:
-        """Let the cluster use now what all members understand; answers with its feature level.
+        """Raise the feature level now to the highest that all members support, and return it.
 
-        After that no member can go back to an older version. Errors: as ``write``; ``LevelTooLow`` while a
+        Afterwards no member can be downgraded. Fails like ``write``, or with ``LevelTooLow`` while a
         member is too old.
         """
         ...
 
     def force_leave(self, name: str, done: Done[bool]) -> None:
-        """Remove the members of this name or id that nothing is heard of; False: there is no such member.
+        """Remove the unreachable members with this name or ID. The result is False if no member has it.
 
         Errors: ``NoLeader``, ``MembershipRefused``.
         """
         ...
 
     def join(self, address: str, done: Done[str]) -> None:
-        """Look for a cluster at this address as well, or for a newcomer; answers with the name found there.
+        """Contact the node at ``address`` to join its cluster or to invite it, and return its name.
 
         Errors: ``BadRequest``, ``PeerUnreachable`` (also for a node of another cluster), ``Timeout``.
         """

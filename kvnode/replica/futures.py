@@ -1,4 +1,4 @@
-"""What a completion call-back was given; and from one to an awaitable, for the routes that are not hot."""
+"""Adapts completion callbacks to exceptions and awaitables, for code outside the hot path."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ T = TypeVar("T")
 
 
 def given(value: T | None, error: Exception | None) -> T:
-    """Return what a completion was called with, inside the place that turns errors into answers.
+    """Return the value that a completion callback received, or raise its error.
 
     Raises:
-        Exception: What it was called with instead.
+        Exception: ``error``, if ``value`` is None.
     """
     if value is None:
         assert error is not None
@@ -27,21 +27,21 @@ def given(value: T | None, error: Exception | None) -> T:
 
 
 async def catch_up(replica: ReplicaFacade) -> None:
-    """Wait until this node has everything that was acknowledged anywhere before.
+    """Wait until this node has applied every write that was acknowledged before the call.
 
     Raises:
-        KvnodeError: There is no leader to ask.
+        KvnodeError: The linearizable read failed, for example because there is no leader.
     """
     await wait_for(partial(replica.read, Consistency.CONSISTENT))
 
 
 async def wait_for(ask: Callable[[Done[T]], None]) -> T:
-    """Call ``ask`` with a completion and wait for it.
+    """Call ``ask`` with a completion callback, and return its result.
 
-    A cancelled waiter does not undo what was asked: the late completion falls on the floor.
+    Cancellation does not undo the request; its result is discarded.
 
     Raises:
-        KvnodeError: What the completion was called with.
+        KvnodeError: The request failed.
     """
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 

@@ -1,7 +1,7 @@
-"""Tells long waits that this node no longer receives the cluster's changes.
+"""Notifies long-running requests that this node no longer receives the cluster's changes.
 
-A blocking query or a change feed is woken by applied entries. On a node that is partitioned from the leader,
-or whose disk hangs, no entry is applied, so the client would take the outage for a quiet cluster.
+Applied entries wake blocking queries and change feeds. A node that is partitioned from the leader, or
+whose disk hangs, applies no entries, so the client would mistake the outage for an idle cluster.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""When a leader was last heard, for stale reads and for operators."""
+"""Tracks the last contact with the leader, for stale reads and status reports."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from kvnode.ports import Scheduler
 
 
 class LeaderContact:
-    """When a leader was last heard, in the node's own monotonic time."""
+    """The time of the last contact with a leader, by this node's monotonic clock."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        """Never heard anybody: counts from now (RC-35)."""
+        """Until the first contact, ages are measured from startup (RC-35)."""
         self._scheduler = scheduler
         self._heard_at = scheduler.time()
         self._lost_at: float | None = self._heard_at
@@ -17,11 +17,11 @@ class LeaderContact:
         """For how long this follower has failed to store the leader's entries; 0 while it keeps up."""
 
     def heard(self) -> None:
-        """The current leader spoke."""
+        """Record a message from the current leader."""
         self._heard_at = self._scheduler.time()
 
     def leader_known(self, known: bool) -> None:
-        """Whether a leader is known, as of now."""
+        """Record whether a leader is currently known."""
         if known:
             self._lost_at = None
             self.heard()
@@ -29,11 +29,11 @@ class LeaderContact:
             self._lost_at = self._scheduler.time()
 
     def age_ms(self, is_leader: bool) -> int:
-        """Milliseconds since the leader was heard; 0 on the leader itself."""
+        """Return the milliseconds since the last contact with the leader, or 0 on the leader itself."""
         return 0 if is_leader else max(0, int((self._scheduler.time() - self._heard_at) * 1000))
 
     def lost_ms(self) -> int:
-        """For how long no leader has been known; 0 while one is."""
+        """Return the milliseconds since a leader was last known, or 0 while one is."""
         if self._lost_at is None:
             return 0
         return max(1, int((self._scheduler.time() - self._lost_at) * 1000))

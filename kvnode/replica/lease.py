@@ -1,10 +1,11 @@
-"""``read_mode = lease``: the leader answers ordinary reads without asking the others (decision 0003).
+"""With ``read_mode = lease``, the leader serves default reads without a read round (decision 0003).
 
-``kvnode.raft.lease`` says who promises what. Here is what it needs of the outside: a clock, which no read
-sees twice, and the disk, which must know of a promise before it is given.
+``kvnode.raft.lease`` implements the protocol. This module supplies its I/O: a clock that is read anew
+for each check, and the disk, which must record a promise before the node gives it.
 
-A read is answered by the lease if that holds *after* the read has arrived, at the moment that fixes what it
-returns. Then nobody else had committed anything by that moment, and whatever the store holds later is newer.
+A read may use the lease if the lease is valid *after* the read has arrived, at the moment when its read
+index is chosen. No other leader can have committed anything by then, and any later state of the store
+is newer.
 """
 
 from __future__ import annotations
@@ -18,31 +19,32 @@ from kvnode.raft.messages import LEVELS
 from kvnode.replica.node import Node
 
 DRIFT: Final = 0.2
-"""The part of its length by which a lease ends before the promises do: the holder's clock may run so much
-slower than another. Real ones differ by less than a thousandth, and a time service corrects them slowly."""
+"""The fraction by which a lease is shorter than the promises behind it, to allow for a slow clock on
+the leader. Real clocks differ by less than 0.1%, and time services correct them gradually.
+"""
 
 
 class LeaderLease:
-    """Runs on every node: asks for leases where this one leads, and lets it promise them."""
+    """Requests leases while this node is the leader, and lets it grant them while it is a follower."""
 
     def __init__(self, node: Node, clock: Callable[[], float]) -> None:
-        """``clock``: monotonic seconds that go on while the machine is suspended, where there are such."""
+        """``clock`` returns monotonic seconds. If possible, it keeps running during system suspend."""
         settings = node.settings
         self._node = node
         self._clock = clock
         self._is_wanted = settings.read_mode == "lease"
         self._promise_ms = min(settings.election_timeout_ms // 2, PROMISE_MS_MAX)
-        """Half of a time-out: the cluster is not much longer without a leader when this one dies."""
+        """Half an election timeout, so that promises barely delay the election after a leader fails."""
         self._lease_us = round(self._promise_ms * 1000 * (1 - DRIFT))
         self._storing_ms = node.identity.record.promise_ms
 
     def tick(self) -> None:
-        """After each tick of the core."""
+        """Renew the lease and persist any longer promise duration. Called after each tick of the core."""
         node, raft = self._node, self._node.raft
         if self._is_wanted and node.is_leader and node.store.level() >= LEVELS["Lease"]:
             raft.ask_for_lease(self._now_us(), self._promise_ms)
         wanted_ms = raft.promise_wanted_ms
-        # Not before older versions are kept from the data: they would know of no promise.
+        # Wait until the stored level locks out older versions, which would ignore the promise.
         if wanted_ms > self._storing_ms and node.identity.record.level >= LEVELS["Lease"]:
             self._storing_ms = wanted_ms
             node.identity.promise(wanted_ms, self._stored)
@@ -54,7 +56,7 @@ class LeaderLease:
             self._node.raft.allow_promises(self._node.identity.record.promise_ms)
 
     def holds(self) -> bool:
-        """Whether nobody else can lead at this moment. Ask anew for each read, when it has arrived."""
+        """Whether no other node can be the leader now. Call this for each read, after it has arrived."""
         if not self._is_wanted:
             return False
         since_us = self._node.raft.leased_since_us

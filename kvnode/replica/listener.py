@@ -1,4 +1,4 @@
-"""What the transport tells the driver: ``kvnode.ports.TransportHandler``."""
+"""Receives the transport's events; implements ``kvnode.ports.TransportHandler``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvnode.replica.state.snapshots import SnapshotReceiver
 
 
 class Listener:
-    """Passes on what is meant for a running node; a stopped one hears nothing."""
+    """Routes transport events to the node's components. A stopped node processes no new input."""
 
     def __init__(
         self,
@@ -31,7 +31,9 @@ class Listener:
         on_stepped: Callable[[], None],
         on_hello: Sequence[Callable[[Hello], None]],
     ) -> None:
-        """Listen for ``node``. Whoever is in ``on_hello`` is told, in this order, who introduced itself."""
+        """``on_stepped`` is called after the core has received messages. The ``on_hello`` callbacks are
+        called in order for each peer handshake.
+        """
         self._node = node
         self._contact = contact
         self._service = service
@@ -44,12 +46,13 @@ class Listener:
         self.on_snapshot_end = receiver.end
 
     def on_messages(self, sender: Hello, messages: Sequence[Message]) -> None:
-        """Raft messages from a peer of our cluster."""
+        """Pass Raft messages from a peer of this cluster to the core."""
         node = self._node
         if node.stopped or not node.cluster_id:
             return
-        # A snapshot is stepped in when all of it is durable here, never by its announcement. Entries that
-        # have no room on the volume count as lost on the way: the leader sends them again.
+        # The core receives a snapshot only once it is complete and durable, never from this message.
+        # When the volume is full, entries are dropped as if lost in transit, and the leader resends
+        # them.
         ignored = (InstallSnapshot, AppendEntries) if node.is_volume_full else InstallSnapshot
         try:
             for message in messages:
@@ -70,31 +73,31 @@ class Listener:
         reply: Callable[[Any], None],
         fail: Callable[[KvnodeError], None],
     ) -> None:
-        """A peer asks something."""
+        """Handle a request from a peer."""
         if self._node.stopped:
             fail(NoLeader(STOPPING))
         else:
             self._service.handle(sender, method, payload, reply, fail)
 
     def on_peer_hello(self, sender: Hello) -> None:
-        """A peer introduced itself."""
+        """Notify the components of a peer's handshake."""
         if not self._node.stopped:
             for on_hello in self._on_hello:
                 on_hello(sender)
             self._node.wake()
 
     def on_unreachable(self, node_id: NodeId) -> None:
-        """The connection to a member broke."""
+        """Report to the core that the connection to a member failed."""
         if not self._node.stopped:
             self._node.raft.report_unreachable(node_id)
             self._node.wake()
 
     def accepts_cluster(self, sender: Hello) -> bool:
-        """Raft messages are taken only once the cluster id is durable here; see ``formation``."""
+        """Return False: Raft messages are accepted only once the cluster ID is durable (``formation``)."""
         return False
 
     def on_snapshot_begin(self, sender: Hello, term: int, meta: SnapshotMeta) -> bool:
-        """A peer wants to stream a snapshot."""
+        """Return whether to accept a snapshot stream from a peer."""
         node = self._node
         if node.stopped or not node.cluster_id:
             return False

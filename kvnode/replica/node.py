@@ -1,7 +1,7 @@
-"""What the parts of one node share: who it is, its Raft core and store, disk, clock and network.
+"""The context that a node's components share: identity, Raft core, store, disk, clock and network.
 
-A part takes a ``Node`` and, by its constructor, the few other parts that it needs. It asks for a turn with
-``wake`` and ends the node with ``fail``; what a turn does is the business of ``replica`` alone.
+A component receives a ``Node`` and its few collaborators as constructor arguments. It requests a driver
+cycle with ``wake`` and stops the node with ``fail``. Only ``driver`` knows what a cycle does.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvnode.scheduling.steps import TURN_S, Job, Steps, take_share
 from kvnode.store.store import Store
 
 _LEADER: Final = Role.LEADER
-"""Asked for at each request and each turn: spares compiled code two look-ups."""
+"""Checked for every request and every cycle. The constant saves compiled code two lookups."""
 
 
 class Node:
@@ -51,7 +51,7 @@ class Node:
         on_fatal: Callable[[MustStop], None],
         trace: Callable[[str, dict[str, Any]], None],
     ) -> None:
-        """``on_fatal`` is told, once, why the node cannot go on."""
+        """``on_fatal`` is called at most once, with the error that stopped the node."""
         self.settings = settings
         self.identity = identity
         self.journal = journal
@@ -67,9 +67,9 @@ class Node:
         self.state, self.reason = "starting", ""
         self.stopped = False
         self.write_refusal = ""
-        """Why writes that add data are refused (RC-70); empty: they are taken. Set by the agent."""
+        """Why writes that add data are rejected (RC-70); empty if they are accepted. Set by the agent."""
         self.is_volume_full = False
-        """Whether there is no room for entries of any kind (RC-70). Set by the agent."""
+        """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
         self.is_cycle_due = False
         self._share = Share(TURN_S, scheduler)
 
@@ -99,17 +99,17 @@ class Node:
         )
 
     def wake(self) -> None:
-        """Make sure that a turn comes."""
+        """Schedule a driver cycle, unless one is already scheduled."""
         if not self.is_cycle_due and not self.stopped:
             self.is_cycle_due = True
             self.scheduler.call_soon(self.run_cycle)
 
     def work_on(self, work: Steps[Any]) -> Job | None:
-        """Take this turn's share of work on the store, see ``steps.take_share``."""
+        """Run sliced work on the store for one time budget; see ``steps.take_share``."""
         return take_share(work, self.settings.apply_steps_max, self._share.has_time)
 
     def fail(self, error: MustStop) -> None:
-        """This node cannot go on safely: say nothing more, and tell the agent (RC-8, RC-75)."""
+        """Stop the node after a fatal error: send nothing more, and notify the agent (RC-8, RC-75)."""
         if self.stopped:
             return
         self.stopped = True
@@ -118,11 +118,11 @@ class Node:
         self._on_fatal(error)
 
     def fail_disk(self, error: KvnodeError) -> None:
-        """Something durable failed."""
+        """Stop the node because a write to disk failed."""
         self.fail(error if isinstance(error, MustStop) else DiskFailed(str(error)))
 
     def if_durable(self, then: Callable[[], None]) -> Callable[[KvnodeError | None], None]:
-        """Return the completion of a write: it calls ``then``, or ends the node if the write failed."""
+        """Return a callback for a disk write that calls ``then``, or stops the node if the write failed."""
 
         def done(error: KvnodeError | None) -> None:
             if error is None:
@@ -133,46 +133,46 @@ class Node:
         return done
 
     def fail_job(self, error: KvnodeError | None, what: str) -> None:
-        """Something failed that this node can neither skip nor try again; ``what`` says what."""
+        """Stop the node after a job failed that cannot be skipped or retried; ``what`` describes it."""
         self.fail(error if isinstance(error, MustStop) else InvariantBroken(f"{what}: {error}"))
 
     def journal_done(self, error: KvnodeError | None) -> None:
-        """Completion of a journal call that nothing waits for."""
+        """Complete a journal call that nothing waits for: stop the node if it failed."""
         if error is not None:
             self.fail_disk(error)
 
     @property
     def cluster_id(self) -> str:
-        """Empty before the node belongs to a cluster."""
+        """The cluster ID; empty until the node belongs to a cluster."""
         return self.identity.record.cluster_id
 
     @property
     def is_empty(self) -> bool:
-        """Whether this node holds no log and belongs to no cluster."""
+        """Whether this node has an empty log and belongs to no cluster."""
         return not self.cluster_id and self.raft.log.last_index == 0
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads."""
+        """Whether this node is the leader."""
         return self.raft.role is _LEADER
 
     @property
     def patience_s(self) -> float:
-        """How long a request that comes now may wait: for a leader, or for the answer of the one there is."""
+        """How long a new request may wait for a leader to be elected or to respond, in seconds."""
         settings = self.settings
         if self.raft.leader_id is None:
             return settings.leader_wait_s
         return max(settings.leader_wait_s, settings.read_index_timeout_s)
 
     def own_member(self) -> Member:
-        """This node as a member."""
+        """Return this node's ID, name and address as a ``Member``."""
         hello = self.transport.hello
         return Member(hello.node_id, hello.name, hello.address)
 
     def is_removed(self, node_id: NodeId) -> bool:
-        """Whether a committed membership says that an incarnation may never come back (RC-47)."""
-        # Only a committed removal counts: a node that hears of it sets its data aside for good, and an
-        # uncommitted one may still be rolled back with the log (RC-42, RC-47).
+        """Whether the committed membership bars an incarnation from ever rejoining (RC-47)."""
+        # Only a committed removal counts. A node that learns of its removal quarantines its data
+        # permanently, but an uncommitted removal may still be truncated from the log (RC-42, RC-47).
         log = self.raft.log
         membership = log.membership_at(log.commit_index)
         return node_id in membership.removed and membership.member(node_id) is None

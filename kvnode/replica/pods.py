@@ -1,6 +1,6 @@
-"""``GET /pods``: ask every address who is there and what it holds, compare digests (RC-74).
+"""Implements ``GET /pods``: queries the status of every address and compares digests (RC-74).
 
-The same for the value of one key, where ``/`` shows it for all pods.
+Also fetches the value of one key from every pod, which ``/`` displays.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvnode.replica.requests.service import LEVELS
 from kvnode.wire_limits import ADDRESSES_MAX
 
 ASK_TIMEOUT_S = 1.0
-"""Per round of questions; there are two."""
+"""The timeout of each round of requests. ``ask`` makes two rounds."""
 
 UNREACHABLE = PodStatus(
     address="", reachable=False, error="", name="", node_id="", cluster_id="", role="", term=0,
@@ -28,7 +28,7 @@ UNREACHABLE = PodStatus(
 
 
 def describe(node: Node) -> list[Any]:
-    """This node's answer to the first question: role, term, applied index, number of keys."""
+    """Return this node's response to ``pod``: its role, term, applied index and number of keys."""
     raft = node.raft
     role = "read-replica" if raft.id in raft.membership.read_replicas else raft.role.value
     return [role, raft.term, node.store.applied_index, node.store.count()]
@@ -41,7 +41,7 @@ def ask(
     addresses: tuple[str, ...],
     done: Done[list[PodStatus]],
 ) -> None:
-    """Ask all addresses and all members; two rounds, both bounded in time."""
+    """Query the given addresses and all members: first for their status, then for their digest."""
     membership = node.raft.membership
     names = {book.address(m): m.name for m in membership.members if m.node_id != node.raft.id}
     own = node.own_member().address
@@ -50,7 +50,7 @@ def ask(
 
     def first(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
         row = _row(address, value, error)
-        # Who does not answer does not say its name, and the membership does.
+        # An unreachable node cannot report its name, so take it from the membership.
         rows[address] = row if row.reachable else row._replace(name=names.get(address, ""))
         if len(rows) == len(wanted):
             _compare(node, [rows[known] for known in wanted], done)
@@ -84,15 +84,15 @@ def _row(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | Non
             version=version_of(hello.version), level=hello.level,
         )  # fmt: skip
     except (TypeError, ValueError):
-        return UNREACHABLE._replace(address=address, error="its answer has the wrong form")
+        return UNREACHABLE._replace(address=address, error="malformed response")
 
 
 def _compare(node: Node, rows: list[PodStatus], done: Done[list[PodStatus]]) -> None:
-    """Ask everybody for the digest at the newest index that all of them have applied."""
+    """Fetch each member's digest at the newest index that all of them have applied."""
     seen: set[str] = set()
     unique = []
     for row in rows:
-        # One node can be found at two addresses: by its DNS name and by what the membership says.
+        # A node can appear twice: under its DNS name and under its address in the membership.
         if row.node_id and row.node_id in seen:
             continue
         seen.add(row.node_id)
@@ -143,12 +143,12 @@ def ask_values(
     addresses: tuple[str, ...],
     done: Done[list[PodValue]],
 ) -> None:
-    """Ask all members of this cluster that are found for their value of a key."""
+    """Fetch the local value of a key from every member of this cluster that ``ask_pods`` finds."""
     found: dict[str, PodValue] = {}
 
     def each(rows: list[PodStatus] | None, _error: KvnodeError | None) -> None:
-        assert rows is not None, "asking for pods never fails"
-        # Addresses may lead to nodes of another cluster, which would refuse.
+        assert rows is not None, "listing pods never fails"
+        # Skip nodes of other clusters, which would reject the request.
         pods = [pod for pod in rows if not pod.reachable or pod.cluster_id == node.cluster_id]
 
         def answered(
@@ -169,7 +169,9 @@ def ask_values(
                 own = (node.transport.hello, value_of(node, key))
                 node.scheduler.call_soon(answered, pod.address, own, None)
             elif pod.level < LEVELS["value"]:
-                error = PeerUnreachable(f"kvnode {pod.version} does not tell", took_effect="no")
+                error = PeerUnreachable(
+                    f"kvnode {pod.version} does not support this query", took_effect="no"
+                )
                 node.scheduler.call_soon(answered, pod.address, None, error)
             else:
                 node.transport.request_address(
@@ -180,6 +182,6 @@ def ask_values(
 
 
 def value_of(node: Node, key: bytes) -> bytes | None:
-    """Return what this node's own copy has under a key."""
+    """Return the value of a key in this node's store, or None if the key does not exist."""
     pair = node.store.get(key)
     return None if pair is None else pair.value

@@ -101,9 +101,9 @@ from kvnode.store.engine import EngineFactory
 from kvnode.store.store import Store
 
 FIRST_CAMPAIGN_TICKS = 4
-VOLUME_FULL = "the volume is full: the log takes no entries until there is room"
+VOLUME_FULL = "the volume is full: no log entries are accepted until space is freed"
 SWEEP_TICKS = 5
-"""Deadlines are looked at every so many ticks: answers may be this much late."""
+"""Deadlines are checked once per this many ticks, so a timeout may be reported that much late."""
 
 
 class Replica:
@@ -129,12 +129,12 @@ class Replica:
         on_fatal: Callable[[MustStop], None],
         trace: Callable[[str, dict[str, Any]], None],
     ) -> None:
-        """Wake up with what the disk holds. Slow: replays nothing, but may load a snapshot.
+        """Restore the node from disk. This replays no entries, but is slow if it loads a snapshot.
 
-        ``lease_clock`` is that of ``scheduler`` unless there is one that suits leases better.
+        ``lease_clock`` defaults to the scheduler's clock; see ``LeaderLease`` for a better choice.
 
         Raises:
-            MustStop: The disk's contents do not fit together.
+            MustStop: The data on disk is inconsistent.
         """
         recovery = recover(recovered, journal, engines, snapshots)
         node = self.node = Node(
@@ -395,7 +395,7 @@ class Replica:
         self.ask_upgrade, self.finalize_upgrade = self.upgrade.ask, self.upgrade.finalize
 
     def _methods(self) -> dict[str, Method]:
-        """Who answers what peers ask."""
+        """Return the handler of each method that peers can call."""
         return {
             "who": self.formation.serve_who,
             "pledge": self.formation.serve_pledge,
@@ -514,7 +514,7 @@ class Replica:
         self.node.fail(error)
 
     def status(self) -> Status:
-        """This node's state."""
+        """Return this node's current status."""
         copying = self.receiver.progress
         return describe(
             self.node,
@@ -535,7 +535,7 @@ class Replica:
     # -- startup and periodic jobs ------------------------------------------------------------------
 
     def start(self) -> None:
-        """Begin to tick, to talk, and to look for a cluster."""
+        """Start ticking, connect to peers, and bootstrap or join a cluster if necessary."""
         self.node.state = "running" if self.node.cluster_id else "joining"
         if not self.node.cluster_id and self.node.settings.bootstrap_expect:
             self.node.state = "bootstrapping"
@@ -561,7 +561,7 @@ class Replica:
         self.node.wake()
 
     def _run_jobs(self, now: float) -> None:
-        """What is due at every tick, at every sweep, and about once a second."""
+        """Run the jobs that are due on every tick, on every sweep, and about once a second."""
         self.node.raft.tick()
         self.lease.tick()
         self.applier.apply_soon()
@@ -596,9 +596,10 @@ class Replica:
             self.scaling.run(now)
 
     def _watch_loop(self, now: float) -> None:
-        """Say when the loop stood still for long enough to cost a leader its leadership (RC-69).
+        """Log an event-loop stall that was long enough to cause a leader election (RC-69).
 
-        Nothing else needs to be done: others may lead by now, and no read is answered without a round.
+        No other action is needed. Another node may be the leader by now, but every linearizable read
+        requires a new read round or a valid lease.
         """
         stalled = now - self._ticked_at - self.node.settings.tick_s
         self._ticked_at = now
@@ -606,7 +607,7 @@ class Replica:
             self.node.trace("loop_stalled", {"seconds": round(stalled, 3)})
 
     def _watch_disk(self, stalled_s: float) -> None:
-        """Transfer leadership if the disk hangs: the node would keep leading but serve no write (RC-69)."""
+        """Transfer leadership if the disk hangs: the node would stay leader but commit nothing (RC-69)."""
         if (
             stalled_s > self.node.settings.disk_stall_s
             and self.node.is_leader
@@ -628,7 +629,7 @@ class Replica:
     # -- callbacks that involve several components --------------------------------------------------
 
     def _when_restore_prepared(self, done: Done[Any]) -> None:
-        """After the read this node has applied all pieces that anybody was told of."""
+        """Call ``done`` once this node has applied and prepared every acknowledged piece of a restore."""
         self.read(Consistency.CONSISTENT, lambda _view, _error: self.restorer.when_prepared(done))
 
     def _serve_pod(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
@@ -648,7 +649,7 @@ class Replica:
         self.registry_watches.changed(index, name, not name)
 
     def _applied(self, membership_changed: bool) -> None:
-        """Entries have reached the store: tell whoever waits for what they changed."""
+        """Notify watchers and membership components after entries have been applied."""
         self._wake_watchers()
         if membership_changed:
             self.peers.refresh()
@@ -664,26 +665,26 @@ class Replica:
         )
 
     def _wake_watchers(self) -> None:
-        """Call everybody whom the changes noted by now concern."""
+        """Call the watchers that the changes recorded so far affect."""
         self.watches.wake(self.node.store.data_index)
         self.session_watches.wake()
         self.registry_watches.wake()
         self.event_watches.wake()
 
     def _close_requests(self, closing: bool) -> bool:
-        """Refuse new requests, or take them again. Returns whether any is open."""
+        """Start or stop rejecting new requests. Return whether any request is pending."""
         self.intake.closing = closing
         return bool(self.pending.count or self.renewals.count)
 
     def _fail_requests(self) -> None:
-        """Answer everybody who waits: this node stops."""
+        """Fail all pending requests because the node is stopping."""
         self.pending.fail_all()
         self.renewals.fail_all()
         self.commits.fail_all()
 
     def _found_cluster(self, entries: list[Entry], then: Callable[[], None]) -> None:
         """Write the first entries of a new cluster (RC-55)."""
-        assert self.node.is_empty, "only an empty node founds a cluster"
+        assert self.node.is_empty, "only an empty node can bootstrap a cluster"
         hard_state = HardState(FIRST_TERM, None)
 
         def saved() -> None:
@@ -692,7 +693,7 @@ class Replica:
             voters = len(self.node.raft.membership.voters)
             self.node.trace("cluster_founded", {"term": FIRST_TERM, "index": 1, "voters": voters})
             then()
-            # The others adopt the cluster's id first; a poll before that would be lost.
+            # The other nodes must adopt the cluster ID first, or they would drop the pre-vote.
             delay = FIRST_CAMPAIGN_TICKS * self.node.settings.tick_s
             self.node.scheduler.call_later(delay, self._campaign)
 
@@ -704,7 +705,7 @@ class Replica:
             self.node.wake()
 
     def step_snapshot(self, message: InstallSnapshot) -> None:
-        """A whole snapshot is durable here: the core decides at once."""
+        """Pass a fully received, durable snapshot to the core, and act on its decision immediately."""
         try:
             self.node.raft.step(message)
         except MustStop as error:

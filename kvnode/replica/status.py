@@ -1,4 +1,4 @@
-"""How a node describes itself, for people, probes and metrics."""
+"""Builds a node's ``Status`` for operators, probes and metrics."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def describe(
     """Collect a ``Status``.
 
     Args:
-        node: Who describes itself.
-        book: Where the members are now.
-        contact: When a leader was heard.
-        lag: Who is behind.
-        copying: How far a snapshot on its way to this node is; empty: there is none.
-        problems: What the parts have to say, the most urgent first; empty texts are skipped.
+        node: The node to describe.
+        book: The members' current addresses.
+        contact: The last contact with the leader.
+        lag: The replication lag of this node and its followers.
+        copying: The progress of an incoming snapshot, or empty if there is none.
+        problems: The components' problem reports, most urgent first. Empty strings are skipped.
     """
     raft, log = node.raft, node.raft.log
     leader = raft.membership.member(raft.leader_id) if raft.leader_id is not None else None
@@ -68,17 +68,17 @@ def describe(
 
 
 def _role_differs(node: Node) -> str:
-    """Say so when the setting is not what the node joined as: only a node that joins anew changes that."""
+    """Return a warning if ``read_replica`` differs from the role with which the node joined."""
     membership, own = node.raft.membership, node.raft.id
     wanted = node.settings.read_replica
     if membership.member(own) is None or wanted == (own in membership.read_replicas):
         return ""
-    differs = "no read replica, and was told to be one"
+    differs = "not a read replica, but is configured as one"
     if not wanted:
-        differs = "a read replica, and was not told to be one"
+        differs = "a read replica, but is not configured as one"
     return (
-        f"this node is {differs}: it stays what it joined as. To change that, remove it (kvnode operator "
-        "raft remove-peer) and start it again"
+        f"this node is {differs}: it keeps the role it joined with. To change it, remove the node (kvnode "
+        "operator raft remove-peer) and start it again"
     )
 
 

@@ -128,4 +128,4 @@ def test_what_each_pod_holds_under_a_key() -> None:
     assert stored is not None
     assert found["n0:1"].value == found["n1:1"].value == stored.value
     assert (found["n2:1"].value, found["n2:1"].error != "") == (None, True)
-    assert found["n3:1"].error == "kvnode 0.1.0 does not tell"
+    assert found["n3:1"].error == "kvnode 0.1.0 does not support this query"

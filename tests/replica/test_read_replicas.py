@@ -169,7 +169,7 @@ def test_the_setting_of_a_member_changes_nothing_and_is_said(was: str) -> None:
     machine.start()
     cluster.run(10.0)
     assert leader.replica.raft.membership == before
-    assert "it stays what it joined as" in machine.replica.status().reason
+    assert "it keeps the role it joined with" in machine.replica.status().reason
 
 
 def test_removed_it_may_join_anew_as_what_it_is_told_to_be() -> None:
