@@ -39,7 +39,8 @@ def test_the_page_of_all_routes_is_current() -> None:
 
 
 async def test_the_manual_names_every_own_route(node: Node) -> None:
-    text = DOCS.read_text(encoding="utf-8")
+    pages = [DOCS, *DOCS.with_suffix("").glob("*.md")]
+    text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
     for route in node.server.router.routes:
         assert re.search(rf"(?:[`\s]|:8500){re.escape(route.path)}", text), route.path
 
