@@ -5,7 +5,7 @@ The keys, their flags and the document of the semaphore are those of Consul's ow
 
 What is promised is what a lease can promise: ``lost`` returns before anybody else can have got the lock, as
 far as the clocks of this process and of the leader run alike. A paused process notices nothing: let the
-protected resource check a fencing number (``docs/reference/api.md``).
+protected resource check a fencing number (``docs/concepts/sessions-and-locks.md``).
 """
 
 from __future__ import annotations

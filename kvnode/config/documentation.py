@@ -36,7 +36,7 @@ or HCL file named by `--config-file`. Flags win over variables, variables over f
   `CONSUL_CLIENT_INTERFACE`. For an address may stand `{{ GetPrivateIP }}`, `{{ GetPublicIP }}` or
   `{{ GetInterfaceIP "eth0" }}`.
 - A bad value stops the start with exit code 2 and a sentence that begins with its name.
-- Files may define services and checks as well: see [api.md](api.md#from-configuration-files).
+- Files may define services and checks as well: see [the catalog](api/catalog.md#from-configuration-files).
 - SIGHUP reads `log_level`, services and checks again, and the files of certificates and of the peer secret,
   which are also noticed by themselves within seconds; every other change needs a restart.
 """

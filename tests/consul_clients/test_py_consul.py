@@ -1,7 +1,7 @@
 """py-consul's own tests, unmodified, against a node for each of them (see ``py_consul_plugin``).
 
 They come from its source package, which ``scripts/fetch_clients.py`` unpacks. What is left out is left out by
-name, each with its reason; ``docs/migrating/consul.md`` repeats them.
+name, each with its reason.
 """
 
 from __future__ import annotations

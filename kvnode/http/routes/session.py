@@ -34,7 +34,7 @@ from kvnode.store.results import Result
 from kvnode.store.view import View
 
 NODE_CHECK: Final = "serfHealth"
-"""The one check that every node has; see docs/reference/api.md for what it means here."""
+"""The one check that every node has; see docs/concepts/sessions-and-locks.md for what it means here."""
 TTL_MAX_NS: Final = 86_400 * 10**9
 LOCK_DELAY_NS: Final = 15 * 10**9
 """What a session has that asks for none."""

@@ -190,7 +190,7 @@ def test_many_sessions_are_taken_on_a_few_at_a_time(leader: Leader) -> None:
 
 
 def test_a_session_whose_node_left_ends_unless_it_does_not_depend_on_it(leader: Leader) -> None:
-    """docs/reference/api.md: silence ends nothing, removal does."""
+    """docs/concepts/sessions-and-locks.md: silence ends nothing, removal does."""
     leader.members.add("n2")
     bound = leader.create(1, 0.0, "n2", "serfHealth")
     bound_with_ttl = leader.create(2, 10.0, "n2", "serfHealth")

@@ -369,7 +369,7 @@ def test_an_answer_that_is_no_session_fails_its_renewal_alone(cluster: Cluster, 
 
 
 def test_a_silent_node_ends_no_session_and_a_removed_one_does(cluster: Cluster) -> None:
-    """docs/reference/api.md: only what is certain ends a session before its time."""
+    """docs/concepts/sessions-and-locks.md: only what is certain ends a session before its time."""
     leader = cluster.machines[0]
     ask(cluster, leader, create(A, 0.0, node="n2"))
     ask(cluster, leader, create(B, 0.0, node="n2", node_checks=()))
