@@ -8,23 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from kvnode.catalog.prepared_queries import Selection
 from kvnode.errors import KvnodeError
-from kvnode.scheduling.budget import Share
+from kvnode.scheduling import budget_table
+from kvnode.scheduling.budget import Share, deadline
+from kvnode.scheduling.steps import UNLIMITED, Steps, take_share
 from kvnode.store.catalog_reads import Instance, Registry
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Node
 from kvnode.store.readable import Moment, ReadableStore
 
 T = TypeVar("T")
-Steps = Generator[None, None, T]
-"""Work that can be interrupted; returns what was found."""
 
-_TURN_S: Final = 0.003
-"""For so long work is begun in a turn of the loop, and for so long one piece of it goes on."""
 _BEGUN_MIN: Final = 4
 """So many pieces take their first steps in a turn however late it is: what a simple question needs."""
 _STEPS: Final = 32
@@ -70,20 +68,15 @@ class _Work:
 
     def advance(self, clock: Callable[[], float], time_s: float) -> bool:
         """Go on for some time; True: it is done."""
-        began = now = clock()
+        began = clock()
         try:
-            while True:
-                for _ in range(_STEPS):
-                    next(self.steps)
-                now = clock()
-                if now - began >= time_s:
-                    return False
+            take_share(self.steps, UNLIMITED, deadline(time_s, clock), _STEPS)
         except StopIteration as end:
-            now = clock()
             self.value = end.value
             return True
         finally:
-            self.took_s += now - began
+            self.took_s += clock() - began
+        return False
 
     def finish(self) -> None:
         """Tell whoever waits."""
@@ -113,8 +106,8 @@ class Catalog:
         """What goes on in later turns, in order."""
         self._turn: asyncio.Handle | None = None
         """The next one for it."""
-        self._share = Share(_TURN_S, at_least=_BEGUN_MIN)
-        self._later = Share(_TURN_S)
+        self._share = Share(budget_table.DNS_CATALOG_S, at_least=_BEGUN_MIN)
+        self._later = Share(budget_table.DNS_CATALOG_S)
         """For what goes on."""
         self._store: ReadableStore | None = None
         self._moment: Moment | None = None

@@ -22,6 +22,7 @@ from kvnode.dns.zone import NAMES_OUTSIDE_MAX, Known, Unresolved, Zone
 from kvnode.errors import KvnodeError
 from kvnode.net.addresses import listen_hosts
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
+from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import Share
 from kvnode.store.readable import ReadableStore
 
@@ -37,8 +38,6 @@ _UDP_MORE: Final = 64
 """The answer to EDNS is not counted, as in Consul."""
 _NOTIFY: Final = 0x2000
 _ARPA: Final = "arpa."
-_TCP_TURN_S: Final = 0.002
-"""For so long answers over TCP are begun in a turn of the loop: one with 4,000 addresses takes 6 ms."""
 
 
 class DnsServer:
@@ -70,7 +69,7 @@ class DnsServer:
         self._clients: set[asyncio.Task[None]] = set()
         self._transports: list[asyncio.DatagramTransport] = []
         self._servers: list[asyncio.Server] = []
-        self._tcp_share = Share(_TCP_TURN_S)
+        self._tcp_share = Share(budget_table.DNS_TCP_S)
         self.port = 0
 
     # -- listening ------------------------------------------------------------------------------------

@@ -12,10 +12,11 @@ from typing import Final, NamedTuple
 
 from kvnode.catalog.prepared_queries import Query
 from kvnode.dns import wire
-from kvnode.dns.catalog import Catalog, Healthy, Steps
+from kvnode.dns.catalog import Catalog, Healthy
 from kvnode.dns.settings import DnsSettings
 from kvnode.dns.truncation import Item, Limits, choose
 from kvnode.dns.wire import Question, Record, Reply, encode_name
+from kvnode.scheduling.steps import Steps
 from kvnode.store.catalog_reads import Instance
 from kvnode.store.encoding.catalog import MEMBER_SERVICE, PASSING, WARNING, Node
 from kvnode.store.readable import ReadableStore

@@ -30,10 +30,10 @@ from kvnode.http.query_options import Options
 from kvnode.ports import Done, Scheduler, Timer
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.watches import Watcher
+from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import Share
+from kvnode.scheduling.steps import drain
 
-TURN_S = 0.003
-"""For how long waking queries may hold up everything else before they let others run."""
 _LATER_S = 0.00005
 """What an answer costs after its turn, in the full shell's tasks: its turn is so much shorter."""
 JITTER = 16
@@ -91,7 +91,7 @@ class Blocking:
         lists: Lists,
         loop: Scheduler | None = None,
         rng: random.Random | None = None,
-        turn_s: float = TURN_S,
+        turn_s: float = budget_table.HTTP_S,
         revocations: Revocations | None = None,
     ) -> None:
         """Nobody is waiting. Time and chance: the running loop's and the process's own, or as given."""
@@ -141,10 +141,13 @@ class Blocking:
 
     # -- looking ----------------------------------------------------------------------------------
 
+    def _has_time(self) -> bool:
+        return self._share.has_time(_LATER_S)
+
     def _begin(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
         """Its own first read is done. Whoever stands in the queue comes before it."""
         is_behind = parked.options.consistency in self._due
-        if error is None and (is_behind or not self._share.has_time(_LATER_S)):
+        if error is None and (is_behind or not self._has_time()):
             self._look_later(parked)
         else:
             self._look(parked, view, error)
@@ -264,8 +267,8 @@ class Blocking:
         """Look at those in front; the others get a read of their own, or the same error."""
         due = self._due[consistency]
         try:
-            while due and self._share.has_time(_LATER_S):
-                self._look(due.popleft(), view, error)
+            if self._has_time():
+                drain(due, lambda parked: self._look(parked, view, error), self._has_time)
         finally:
             if not due:
                 del self._due[consistency]

@@ -11,6 +11,7 @@ from prometheus_client.registry import Collector
 
 from kvnode.config import Config
 from kvnode.replica.facade import ReplicaFacade
+from kvnode.scheduling import budget_table
 from kvnode.tls.listener import Refusal
 
 CONSUL_VERSION: Final = "1.22.0"
@@ -46,7 +47,7 @@ class HttpSettings(Config):
     """What spooling must leave free on the volume of ``spool_dir``."""
     pipeline_max: int = 16
     """Reads in progress on one connection; more wait in the socket."""
-    list_turn_s: float = 0.003
+    list_turn_s: float = budget_table.HTTP_S
     """For how long a list may hold up everything else before it lets others run."""
     long_lists_max: int = 2
     """Long lists being built at a time; further ones wait."""

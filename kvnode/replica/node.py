@@ -15,8 +15,9 @@ from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, 
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import Share
-from kvnode.scheduling.steps import TURN_S, Job, Steps, take_share
+from kvnode.scheduling.steps import Job, Steps, take_share
 from kvnode.store.store import Store
 
 _LEADER: Final = Role.LEADER
@@ -71,7 +72,7 @@ class Node:
         self.is_volume_full = False
         """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
         self.is_cycle_due = False
-        self._share = Share(TURN_S, scheduler)
+        self._share = Share(budget_table.STORE_S, scheduler)
 
     def make_raft(
         self, hard_state: HardState, base: LogBase, entries: Sequence[Entry], applied: Index

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode.config import Config
+from kvnode.scheduling import budget_table
 from kvnode.wire_limits import ENTRY_BYTES_MAX
 
 
@@ -39,7 +40,7 @@ class ReplicaSettings(Config):
     """The delay before a failed snapshot stream to a follower is retried."""
     apply_steps_max: int = 200
     """Maximum number of apply steps, of a few microseconds each, per event-loop iteration."""
-    reads_turn_s: float = 0.003
+    reads_turn_s: float = budget_table.READS_S
     """The time budget for serving reads per iteration. Thousands may be waiting, each needing disk I/O."""
     prepared_keys_min: int = 1000
     """A delete of fewer keys is not precomputed, because it delays other writes by at most about 20 ms."""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 from weakref import WeakKeyDictionary
 
-from kvnode.scheduling.steps import Steps
+from kvnode.scheduling.steps import Steps, drain
 
 _LEAST: Final = 1 / 6
 """The part of its share that a kind has however late it comes."""
@@ -94,6 +94,12 @@ class Share:
             await asyncio.sleep(0)
 
 
+def deadline(seconds: float, clock: Callable[[], float]) -> Callable[[], bool]:
+    """Return a ``has_time`` function for a single slice, which is true for the next ``seconds``."""
+    end = clock() + seconds
+    return lambda: clock() < end
+
+
 class Backlog:
     """Work of one kind that yields between its steps. However much waits, a turn does one share of it."""
 
@@ -117,14 +123,16 @@ class Backlog:
         waiting = self._waiting
         self._is_due = True
         try:
-            while waiting and self._share.has_time():
-                work = waiting.popleft()  # if it fails, it does not take the rest with it
-                if _goes_on(work):
-                    waiting.appendleft(work)
+            if self._share.has_time():
+                drain(waiting, self._step, self._share.has_time)
         finally:
             self._is_due = bool(waiting)
             if waiting:
                 (self._loop or asyncio.get_running_loop()).call_soon(self._go_on)
+
+    def _step(self, work: Steps[None]) -> None:
+        if _goes_on(work):
+            self._waiting.appendleft(work)
 
 
 def _goes_on(work: Steps[None]) -> bool:

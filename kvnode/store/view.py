@@ -53,11 +53,8 @@ class View:
         self._restored_index = restored_index
         self.meta = meta
 
-    def walk(self, prefix: bytes, visit: Visitor) -> Iterator[int]:
-        """Visit every key under a prefix and find the index of that read, a row per step.
-
-        The last number yielded is that index, see ``prefix_index``; the ones before mean nothing.
-        At least one number is yielded.
+    def walk(self, prefix: bytes, visit: Visitor) -> Steps[int]:
+        """Visit every key under a prefix, one row per step, and return the index of that read.
 
         Raises:
             CorruptLog: A record is not readable.
@@ -69,9 +66,9 @@ class View:
             modify = KEY_MODIFY.unpack_from(record, KEY_MODIFY_AT)[0]
             if modify > highest:
                 highest = modify
-            yield highest
-        for found in prefix_index(self._snapshot.scan, self.get, self.meta, prefix, highest):
-            yield max(found, self._restored_index)
+            yield
+        found = yield from prefix_index(self._snapshot.scan, self.get, self.meta, prefix, highest)
+        return max(found, self._restored_index)
 
     def get(self, raw: bytes) -> bytes | None:
         """Return one record, or None."""
@@ -125,8 +122,8 @@ def prefix_index(
     meta: Meta,
     prefix: bytes,
     highest: int,
-) -> Iterator[int]:
-    """Find the index of a read of everything under a prefix, a row per step; the last number counts.
+) -> Steps[int]:
+    """Find the index of a read of everything under a prefix, a row per step.
 
     It is the highest ModifyIndex under the prefix, ``highest``, or that of the last tombstone there; where
     nothing is or was there, and for the empty prefix, that of the whole table (0: never written).
@@ -141,12 +138,12 @@ def prefix_index(
             with closing(scan(*key_range(table, prefix))) as rows:
                 for raw, record in rows:
                     highest = max(highest, decode_tombstone(raw, record))
-                    yield highest
+                    yield
         if highest and meta.tree_tombstones:
             for size in range(1, len(prefix)):
                 raw = TREE_TOMBSTONES + prefix[:size]
                 around = get(raw)
                 if around is not None:
                     highest = max(highest, decode_tombstone(raw, around))
-                yield highest
-    yield highest if prefix and highest else meta.kv_index
+                yield
+    return highest if prefix and highest else meta.kv_index

@@ -41,7 +41,7 @@ def test_few_calls_are_made_for_an_address_that_fits() -> None:
 async def test_clients_over_tcp_share_a_turn(
     monkeypatch: pytest.MonkeyPatch, allow_stale: bool
 ) -> None:
-    monkeypatch.setattr("kvnode.dns.server._TCP_TURN_S", 0.0, raising=False)
+    monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_TCP_S", 0.0)
     counted, write = Counted(), wire.write_reply
 
     def counting(*args: Any) -> bytes:

@@ -19,10 +19,11 @@ from dnslib import RCODE, A, DNSRecord
 from kvnode.catalog.prepared_queries import rows_with
 from kvnode.catalog.query_definitions import read_query
 from kvnode.dns import DnsServer, DnsSettings
-from kvnode.dns.catalog import Catalog, Healthy, Steps, Unfinished
+from kvnode.dns.catalog import Catalog, Healthy, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.replica.facade import Consistency
+from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Check, Node, Service
@@ -139,7 +140,7 @@ async def test_a_long_answer_holds_as_many_instances_as_fit() -> None:
 
 
 async def test_a_large_service_is_read_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.dns.catalog._TURN_S", 0.0)
+    monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_CATALOG_S", 0.0)
     replica = FakeReplica()
     for number in range(100):
         register(replica, 10 + number, Service(f"n{number}", "web", "web", tags=("a",), port=80))
@@ -380,7 +381,7 @@ async def test_only_the_names_of_chosen_instances_are_followed(
 
 
 async def test_no_turn_fetches_all_instances(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.dns.catalog._TURN_S", 0.0)
+    monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_CATALOG_S", 0.0)
     replica, counted = FakeReplica(), Counted()
     for number in range(ROWS):
         register(replica, 10 + number, Service(f"n{number}", "web", "web", port=80))

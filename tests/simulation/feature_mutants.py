@@ -130,8 +130,8 @@ def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
     for raw, record in self._snapshot.scan(start, stop):
         visit(raw, record)
         highest = max(highest, decode_key(raw, record).modify_index)
-        yield highest
-    yield highest or self.meta.kv_index
+        yield
+    return highest or self.meta.kv_index
 
 
 def _parks_later(self: blocking.Blocking, parked: blocking.Parked) -> None:

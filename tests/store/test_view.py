@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections import deque
-
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.encoding.records import decode_key
@@ -27,7 +26,7 @@ commands = st.one_of(
 def read(view: View, prefix: bytes) -> tuple[list[object], int]:
     found: list[object] = []
     steps = view.walk(prefix, lambda raw, record: found.append(decode_key(raw, record)))
-    (index,) = deque(steps, maxlen=1)
+    index = finish(steps)
     return found, index
 
 
@@ -52,7 +51,7 @@ def test_a_view_stands_still() -> None:
     steps = view.walk(b"", lambda raw, _: seen.append(raw[1:]))
     next(steps)
     store.apply_batch([(3, KvDelete(b"b")), (4, KvSet(b"c", b"1"))])
-    (index,) = deque(steps, maxlen=1)
+    index = finish(steps)
     assert (seen, index) == ([b"a", b"b"], 2)
     view.close()
     view.close()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from io import BytesIO
 from operator import attrgetter, itemgetter
@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.errors import BadRequest
 from kvnode.http.messages import dump_json, indented, prettify
+from kvnode.scheduling.steps import Steps
 from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
@@ -137,7 +138,7 @@ class Document:
     moment: Callable[[ReadableStore], Moment] = field(default=attrgetter("moment"), compare=False)
     """See ``lists.Question``."""
 
-    def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:
+    def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """See ``lists.Question``."""
         index, items = self.read(view)
         body = Body(bytes_max, _layout(items, pretty=self.pretty), "ask for less of it")
@@ -145,7 +146,7 @@ class Document:
         return body, _steps(index, items, body)
 
 
-def _steps(index: int, items: Items, body: Body) -> Iterator[int]:
+def _steps(index: int, items: Items, body: Body) -> Steps[int]:
     new: list[Any] = []
     for item in items.each:
         if item is not None:
@@ -153,10 +154,10 @@ def _steps(index: int, items: Items, body: Body) -> Iterator[int]:
             if len(new) == _ENCODED_AT_ONCE:
                 body.add(_encode(new, named=items.named))
                 new.clear()
-        yield index
+        yield
     if new:
         body.add(_encode(new, named=items.named))
-    yield index
+    return index
 
 
 def _encode(new: list[Any], *, named: bool) -> bytes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -10,6 +10,7 @@ from kvnode.acl.filtered_store import reads_any_below
 from kvnode.http.kv_serializers import entry_json, timed_entry_json
 from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import json_string
+from kvnode.scheduling.steps import Steps
 from kvnode.store.encoding.records import decode_key, ttl_of
 from kvnode.store.paging import Page
 from kvnode.store.readable import Moment, ReadableStore
@@ -43,7 +44,7 @@ class Wanted(NamedTuple):
         """See ``lists.Question``: any write may change a list of keys."""
         return store.moment
 
-    def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:
+    def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """See ``lists.Question``."""
         layout = PRETTY_ARRAY if self.pretty else ARRAY
         body = Body(bytes_max, layout, "ask for a longer prefix, or for pages with ?limit")
@@ -63,14 +64,13 @@ class Wanted(NamedTuple):
             return lambda raw, record: timed_entry_json(decode_key(raw, record), ttl_of(record))
         return lambda raw, record: entry_json(decode_key(raw, record))
 
-    def _walk_page(self, view: View, body: Body, page: Page) -> Iterator[int]:
+    def _walk_page(self, view: View, body: Body, page: Page) -> Steps[int]:
         separator = b"" if self.entries else self.separator
         index, count = view.meta.kv_index, view.meta.count
         is_known = count >= 0  # else some keys are hidden
         if self.counted and is_known and page == _WHOLE and not self.prefix and not separator:
             body.layout = body.layout._replace(empty=b"%d" % count)  # the store counts as it goes
-            yield index
-            return
+            return index
         walk = view.page(self.prefix, separator, page)
         encode = self._encoder()
         count = 0
@@ -86,12 +86,11 @@ class Wanted(NamedTuple):
                 body.add(item)
             return True
 
-        for _ in walk.steps(take):
-            yield index
+        yield from walk.steps(take)
         if self.counted:
             body.layout = body.layout._replace(empty=b"%d" % count)
         body.next_after = walk.next_after
-        yield index
+        return index
 
 
 class IndexOf(NamedTuple):
@@ -103,7 +102,7 @@ class IndexOf(NamedTuple):
         """See ``lists.Question``."""
         return store.moment
 
-    def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:
+    def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """See ``lists.Question``."""
         return Body(bytes_max, ARRAY, ""), view.walk(self.prefix, lambda _raw, _record: None)
 

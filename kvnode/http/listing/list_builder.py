@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from time import perf_counter
 from typing import NamedTuple, Protocol
 
@@ -20,7 +20,8 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import Body
 from kvnode.http.listing.response_cache import Shared
 from kvnode.ports import Scheduler
-from kvnode.scheduling.budget import Share
+from kvnode.scheduling.budget import Share, deadline
+from kvnode.scheduling.steps import UNLIMITED, Steps, drain, take_share
 from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
@@ -51,10 +52,8 @@ class Question(Protocol):
         """Return the moment of the rows that are read: others may change, and the answer still holds."""
         ...
 
-    def begin(self, view: View, bytes_max: int) -> tuple[Body, Iterator[int]]:
-        """Begin to read. Each step of the iterator takes some microseconds and adds to the body; the last
-        number that it gives is the index of the read. At least one is given.
-        """
+    def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
+        """Return an empty body and the steps that fill it. The steps return the index of the read."""
         ...
 
     def __hash__(self) -> int: ...
@@ -177,12 +176,12 @@ class Lists:
             self._finished[job.at.rows].keep(job.at, job.wanted, listed, len(listed.body))
         self._hand_out(deque(job.dones), listed, error)
 
+    def _can_hand_out(self) -> bool:
+        return self._handing_out.left_s() > 0
+
     def _hand_out(self, dones: deque[Done], listed: Listed | None, error: Exception | None) -> None:
         try:
-            while dones:
-                dones.popleft()(listed, error)
-                if dones and self._handing_out.left_s() <= 0:
-                    break
+            drain(dones, lambda done: done(listed, error), self._can_hand_out)
         finally:
             if dones:
                 self._loop.call_soon(self._hand_out, dones, listed, error)
@@ -202,34 +201,25 @@ class _Job:
         self._index = 0
         self._error: Exception | None = None
         try:
-            self._body, self._steps = wanted.begin(self.view, settings.list_bytes_max)
+            self._body, steps = wanted.begin(self.view, settings.list_bytes_max)
         except BaseException:
             self.view.close()
             raise
+        self._steps = _in_strides(steps, self._body)
 
     def advance(self, turn_s: float) -> bool:
         """Work for about ``turn_s`` seconds; True: finished, or failed."""
-        stop = perf_counter() + turn_s
-        step, body = self._steps.__next__, self._body
-        index = self._index
         try:
-            while True:
-                enough = body.size + _STEPS_BYTES
-                for _ in range(body.stride):
-                    index = step()
-                    if body.size > enough:
-                        break
-                body.gather()
-                if perf_counter() >= stop:
-                    self._index = index
-                    return False
-        except StopIteration:
-            self._index = index
+            take_share(self._steps, UNLIMITED, deadline(turn_s, perf_counter), 1)
+        except StopIteration as end:
+            self._index = end.value
         except InvariantBroken:
             # The engine was swapped for a snapshot's while it was being read.
             self._error = NotNow("the data was replaced while it was being listed")
         except Exception as error:  # noqa: BLE001  # whatever it is, it is the answer
             self._error = error
+        else:
+            return False
         self.close()
         return True
 
@@ -237,7 +227,7 @@ class _Job:
         """Release the view and the walk. A walk that was broken off would keep the engine's old files and
         buffers until the garbage collector finds it.
         """
-        self._steps = iter(())
+        self._steps.close()
         self.view.close()
 
     def result(self) -> tuple[Listed | None, Exception | None]:
@@ -246,3 +236,20 @@ class _Job:
             return None, self._error
         body, count = self._body.finish()
         return Listed(body, count, self._index, self._body.next_after, self._body.summary), None
+
+
+def _in_strides(steps: Steps[int], body: Body) -> Steps[int]:
+    """Combine ``body.stride`` steps into one, or fewer if their rows are large."""
+    step = steps.__next__
+    try:
+        while True:
+            enough = body.size + _STEPS_BYTES
+            for _ in range(body.stride):
+                step()
+                if body.size > enough:
+                    break
+            body.gather()
+            yield
+    except StopIteration as end:
+        index: int = end.value
+        return index

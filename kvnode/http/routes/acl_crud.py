@@ -37,8 +37,9 @@ from kvnode.http.routes.acl_requests import stamp
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
+from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import Share
-from kvnode.scheduling.steps import TURN_S, Job, Steps, finish, take_share
+from kvnode.scheduling.steps import Job, Steps, finish, take_share
 from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
@@ -170,7 +171,7 @@ class AclRows:
 
     async def _in_turns(self, steps: Steps[Change]) -> Change | None:
         """Follow a plan to its end; None: the rows have changed meanwhile, or were replaced."""
-        store, share = self._replica.store, Share(TURN_S)
+        store, share = self._replica.store, Share(budget_table.ACL_CHANGE_S)
         engine, as_of = store.engine, self._read_index(store.engine.get)
         while store.engine is engine and self._read_index(engine.get) == as_of:
             try:

@@ -25,6 +25,7 @@ from kvnode.http.messages import (
 from kvnode.http.operations import Listing, Request
 from kvnode.net.api_error import Refusal
 from kvnode.net.error_codes import ErrorCode
+from kvnode.scheduling.steps import Steps
 from kvnode.store.catalog_reads import Registry
 from kvnode.store.encoding.catalog import (
     CRITICAL,
@@ -165,12 +166,12 @@ class _HealthOfName(NamedTuple):
     def moment(self, store: ReadableStore) -> Moment:
         return store.moment
 
-    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
+    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
         """It is never refused for its length: a load balancer would take that for a failure."""
         body = Body(sys.maxsize, PRETTY_ARRAY if self.asked.pretty else ARRAY, "")
         return body, self._steps(view.registry(), body)
 
-    def _steps(self, registry: Registry, body: Body) -> Iterator[int]:
+    def _steps(self, registry: Registry, body: Body) -> Steps[int]:
         asked = self.asked
         of_node = _node_checks(asked, registry)
         found: set[str] = set()
@@ -181,9 +182,9 @@ class _HealthOfName(NamedTuple):
                 found.add(state["AggregatedStatus"])
                 if not asked.as_text:
                     body.add(dump_json(state))
-            yield 0
+            yield
         body.summary = _worst(found) if found else f"ServiceName {asked.name} Not Found"
-        yield 0
+        return 0
 
 
 def _told(asked: Asked, reason: str, document: bytes) -> Response:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import sys
 import uuid
 from base64 import b64encode
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
@@ -29,6 +29,7 @@ from kvnode.http.parameters import DC, INTEGER, STALE, WAIT, Parameter
 from kvnode.http.route_permissions import by_data
 from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
+from kvnode.scheduling.steps import Steps
 from kvnode.store.catalog_reads import Registry
 from kvnode.store.commands.cluster import Event, EventFire
 from kvnode.store.readable import Moment, ReadableStore
@@ -151,17 +152,17 @@ class _Wanted:
         fired = [event.fired_at for event in store.events()[-1:]]
         return Moment(max([store.registry().newest_index(), *fired]), store.viewer, "events")
 
-    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
+    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
         body = Body(sys.maxsize, ARRAY, "")  # events have bounds of their own
 
-        def steps() -> Iterator[int]:
+        def steps() -> Steps[int]:
             index = _NO_EVENT
             for event in _meant(self.events, self.node, unfiltered_registry(view)):
                 if event is not None:
                     body.add(dump_json(_document(event[:6], event.fired_at)))
                     index = _index(event)
-                yield index
-            yield index
+                yield
+            return index
 
         return body, steps()
 
@@ -219,7 +220,7 @@ def _meant(events: Iterable[Event], node: str, registry: Registry) -> Iterator[E
         yield event if fits[filters] else None
 
 
-def _services(node: str, registry: Registry) -> Generator[None, None, dict[str, set[str]]]:
+def _services(node: str, registry: Registry) -> Steps[dict[str, set[str]]]:
     """Return the names of a node's services, with their tags."""
     found: dict[str, set[str]] = {}
     for service in registry.each_service(node):
@@ -229,7 +230,7 @@ def _services(node: str, registry: Registry) -> Generator[None, None, dict[str, 
     return found
 
 
-def _any_fits(services: dict[str, set[str]], service: str, tag: str) -> Generator[None, None, bool]:
+def _any_fits(services: dict[str, set[str]], service: str, tag: str) -> Steps[bool]:
     """Whether there is such a service with such a tag."""
     for name, tags in services.items():
         yield
@@ -244,7 +245,7 @@ def _any_fits(services: dict[str, set[str]], service: str, tag: str) -> Generato
     return False
 
 
-def _search(source: str, value: str) -> Generator[None, None, bool]:
+def _search(source: str, value: str) -> Steps[bool]:
     """Return whether a pattern matches. An expensive search counts as several steps."""
     pattern = parse_pattern(source)
     found = bool(pattern(value))

@@ -50,6 +50,7 @@ from kvnode.http.router import Route
 from kvnode.net.api_error import Refusal
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.futures import wait_for
+from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import Share
 from kvnode.store.commands.history import Change, Position, check_known
 from kvnode.store.encoding.records import decode_key
@@ -77,8 +78,6 @@ _SHARED_MAX: Final = 64
 """Parts of the window that are remembered, encoded, for feeds that read the same."""
 RESUMED_AT_ONCE: Final = 32
 """Feeds that go on in one turn of the loop."""
-_TURN_S: Final = 0.002
-"""For so long in a turn feeds may begin to read; the last one may need twice as long again."""
 _CONFIRM_S: Final = 1.0
 """Heartbeats within so long share one confirmation."""
 _ISOLATED_HEARTBEAT_S: Final = 2.0
@@ -131,7 +130,7 @@ class Feeds:
         self._put_off: deque[tuple[asyncio.Future[bool], bool]] = deque()
         """Those for which their turn had no time left: they come first."""
         self._is_resuming = False
-        self._share = Share(_TURN_S)
+        self._share = Share(budget_table.FEED_S)
         self._confirming: asyncio.Future[bool] | None = None
         self._confirmed_s = float("-inf")
         self.parked: dict[Callable[[bool], None], None] = {}

@@ -330,15 +330,15 @@ class _Evaluation:
         """See ``lists.Question``."""
         return store.moment
 
-    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Iterator[int]]:
+    def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
         """See ``lists.Question``; a transaction has a bound of its own."""
         body = Body(sys.maxsize, ARRAY, "")
         return body, self._steps(view, body)
 
-    def _steps(self, view: View, body: Body) -> Steps[None]:
-        """Its answer has no index, so it does not matter what the steps yield."""
+    def _steps(self, view: View, body: Body) -> Steps[int]:
         outcome = yield from view.evaluating(self._telling.command)
         yield from self._telling.steps(outcome, self._tail, body)
+        return 0  # the response has no index
 
 
 def _results(outcome: TxnOutcome, datacenter: str) -> Iterator[bytes]:

@@ -13,7 +13,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.ports import Scheduler
+from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import Share
+from kvnode.scheduling.steps import drain
 
 SMALL_BYTES: Final = 4096
 """Longer requests and answers are not kept for a batch: many of them would take much memory."""
@@ -21,11 +23,13 @@ PROBE: Final = b"GET /health"
 """So begins a health probe."""
 STEPS_MAX: Final = 256
 """In one turn of the loop: they take some milliseconds, and heartbeats and timers have theirs in between."""
-_TURN_S: Final = 0.003
 _UNTIMED: Final = 16
 """Steps between two looks at the clock."""
 _FEW: Final = 3
 """So many connections are not worth the wait for the next turn of the loop."""
+
+_Step = tuple[Callable[[], None], Callable[[], None]]
+"""A step, and the function that aborts its connection."""
 
 
 def may_wait(data: bytes) -> bool:
@@ -39,9 +43,9 @@ class Batches:
     def __init__(self, loop: Scheduler, steps_max: int = STEPS_MAX) -> None:
         """Do so many steps in a turn at most."""
         self._loop = loop
-        self._share = Share(_TURN_S, loop)
+        self._share = Share(budget_table.IO_BATCH_S, loop)
         self._steps_max = steps_max
-        self._steps: deque[tuple[Callable[[], None], Callable[[], None]]] = deque()
+        self._steps: deque[_Step] = deque()
         self.is_due = False
         self.is_worthwhile = False
         """Whether the last batch was a large one: the next requests will come together as well."""
@@ -70,16 +74,17 @@ class Batches:
         count = len(steps)
         self.is_worthwhile = count > _FEW
         try:
-            for number in range(min(count, self._steps_max)):
-                if number and not number % _UNTIMED and not self._share.has_time():
-                    break
-                step, abort = steps.popleft()
-                try:
-                    step()
-                except BaseException:
-                    abort()
-                    raise
+            drain(steps, _run_step, self._share.has_time, min(count, self._steps_max), _UNTIMED)
         finally:  # also after a step that failed: it must not take the others with it
             self.is_due = bool(steps)
             if steps:
                 self._loop.call_soon(self._run)
+
+
+def _run_step(item: _Step) -> None:
+    step, abort = item
+    try:
+        step()
+    except BaseException:
+        abort()
+        raise

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from time import perf_counter
 
 import pytest
@@ -15,6 +15,7 @@ from kvnode.http import HttpSettings
 from kvnode.http.listing.json_stream import ARRAY, Body
 from kvnode.http.listing.key_lists import Wanted
 from kvnode.http.listing.list_builder import Listed, Lists
+from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.readable import Moment
 from kvnode.store.store import Store
@@ -65,10 +66,14 @@ async def test_the_summary_of_a_list_is_kept_with_it() -> None:
         def moment(self, store: Store) -> Moment:
             return store.moment
 
-        def begin(self, _view: object, bytes_max: int) -> tuple[Body, Iterator[int]]:
+        def begin(self, _view: object, bytes_max: int) -> tuple[Body, Steps[int]]:
             begun.append(body := Body(bytes_max, ARRAY, ""))
             body.summary = "warning"
-            return body, iter([7])
+            return body, self.steps()
+
+        def steps(self) -> Steps[int]:
+            yield
+            return 7
 
     lists, store, wanted = make(), filled(1), Summed()
     for _ in range(2):

@@ -565,7 +565,7 @@ async def until_ready(chunks: AsyncGenerator[bytes, None]) -> list[Event]:
 @pytest.fixture
 def feeds(node: Node, monkeypatch: pytest.MonkeyPatch) -> feed_module.Feeds:
     """One of them reads in a turn, ten rows."""
-    monkeypatch.setattr(feed_module, "_TURN_S", 0.0)
+    monkeypatch.setattr("kvnode.scheduling.budget_table.FEED_S", 0.0)
     monkeypatch.setattr(feed_module, "_ROWS_MAX", 10)
     return feed_module.Feeds(node.replica, HttpSettings(node_name="n"))
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from kvnode.errors import CorruptLog, InvariantBroken
+from kvnode.scheduling.steps import finish
 from kvnode.store.changes import KeyChange, TtlChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import EventFire
@@ -110,14 +111,14 @@ def test_the_index_of_a_read_never_falls_below_the_restores(
     for prefix in (b"", b"a", b"c/", b"old/", b"nowhere"):
         assert prefix_index(used, prefix) == index
         view = used.view()
-        assert list(view.walk(prefix, lambda _raw, _record: None))[-1] == index
+        assert finish(view.walk(prefix, lambda _raw, _record: None)) == index
         view.close()
     apply(used, [KvSet(b"c/e", b"new")], new_engine)
     assert prefix_index(used, b"c/") == index + 1
     assert prefix_index(used, b"a") == index
     view = used.view()
     for prefix in (b"", b"a", b"c/", b"nowhere"):
-        assert list(view.walk(prefix, lambda _raw, _record: None))[-1] == prefix_index(used, prefix)
+        assert finish(view.walk(prefix, lambda _raw, _record: None)) == prefix_index(used, prefix)
     view.close()
 
 
