@@ -44,7 +44,7 @@ async def test_a_write_that_no_frame_can_carry_ends_no_leader(tmp_path: Path) ->
         await made.ready()
         for node in made.nodes:
             for key, status, text in (
-                ("k" * 65_500, 413, "an entry of the log at most"),
+                ("k" * 65_500, 413, "the limit for a log entry"),
                 ("k", 200, "true"),
             ):
                 body = io.BytesIO(bytes(8 << 20))
