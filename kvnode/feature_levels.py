@@ -152,6 +152,6 @@ def too_old(name: str, version: str, level: int) -> str:
     An empty ``version`` means 0.1.0.
     """
     return (
-        f"{name} runs kvnode {version_of(version)}, but its cluster requires kvnode "
-        f"{release_of(level)}: start that version there"
+        f"{name} runs kvnode {version_of(version)}, but its cluster uses features that only kvnode "
+        f"{release_of(level)} understands: start that version there"
     )

@@ -1,10 +1,10 @@
-"""Parked readers: who waits for which key or prefix to change (RC-65).
+"""Watches on keys and prefixes, on which blocking queries are built (RC-65).
 
-A watcher is one-shot: it is called once, after the batch that changed what it watches was applied,
-and then forgotten; whoever wants more watches again. It is registered in the same call-back that read
-the store, so no change can slip between the read and the watch. A change costs one dictionary look-up
-per distinct length of watched prefix, however many watchers there are: it is noted for what they watch,
-not for each of them. Watchers that are not concerned are not touched.
+A watcher is one-shot: it is called once, after the batch that changed its key has been applied, and is
+then removed. Callers register it in the same callback in which they read the store, so no change can
+fall between the read and the watch. A change costs one dictionary lookup per distinct length of watched
+prefix, regardless of the number of watchers, because it is recorded per key and not per watcher.
+Unaffected watchers are not visited.
 """
 
 from __future__ import annotations
@@ -15,56 +15,57 @@ from collections.abc import Callable
 from kvnode.errors import Overloaded
 
 RECENT_MAX = 8192
-"""How many of the newest changes are remembered."""
+"""Maximum number of recent changes retained for ``changed_since``."""
 RECENT_BYTES_MAX = 1024 * 1024
-"""The same in bytes of their names."""
+"""Maximum total size of the keys of the retained changes."""
 
 
 class Watcher:
-    """One parked reader."""
+    """One registered watch on a key or prefix."""
 
     __slots__ = ("callback", "is_prefix", "key")
 
     def __init__(self, key: bytes, *, is_prefix: bool, callback: Callable[[int], None]) -> None:
-        """See ``Watches.watch``."""
         self.key = key
         self.is_prefix = is_prefix
         self.callback = callback
 
 
 class Watches:
-    """All watchers of one node. Bounded (RC-67)."""
+    """A limited set of watchers (RC-67), and the recent changes to the keys they can watch."""
 
     def __init__(self, count_max: int, known_from: int) -> None:
-        """Refuse the watcher after the ``count_max``-th; changes are told from ``known_from`` on."""
+        """Allow ``count_max`` watchers. All changes after index ``known_from`` will be reported."""
         self._count_max = count_max
         self._recent: deque[tuple[int, bytes, bool]] = deque()
         self._recent_bytes = 0
         self._known_from = known_from
         self._keys: dict[bytes, dict[Watcher, int]] = {}
-        """The watchers of each key, in the order in which they came, and how many came before each."""
+        """The watchers of each key in registration order, each with its sequence number."""
         self._prefixes: dict[bytes, dict[Watcher, int]] = {}
         self._came = 0
         self._lengths: Counter[int] = Counter()
-        """How many distinct prefixes of each length are watched."""
+        """The number of distinct watched prefixes of each length."""
         self._hit: dict[tuple[bytes, bool], tuple[int, int]] = {}
-        """For a key, or a prefix (True): the index of its newest change, and how many watchers had come by
-        then. Later ones have seen it."""
+        """For each changed ``(key, is_prefix)``: the index of its latest change, and the next watcher
+        sequence number at that time. Watchers that registered later have already seen the change.
+        """
         self.count = 0
         self.settled = known_from
-        """Whoever was parked all the time has missed nothing up to this index. Within a call-back: up to
-        the one before the batch that it is about."""
+        """All watchers have been notified of changes up to this index. During a callback, it is the
+        index before the batch that triggered the callback.
+        """
 
     def watch(self, key: bytes, *, is_prefix: bool, callback: Callable[[int], None]) -> Watcher:
-        """Call ``callback`` once, as soon as the key, or anything under the prefix, has changed.
+        """Call ``callback`` once when the key, or any key under the prefix, changes.
 
-        It is given the index of the newest such change.
+        The callback receives the index of the latest such change.
 
         Raises:
-            Overloaded: There are too many watchers; nothing was registered.
+            Overloaded: There are too many watchers. Nothing was registered.
         """
         if self.count >= self._count_max:
-            raise Overloaded(f"more than {self._count_max} parked queries on this node")
+            raise Overloaded(f"more than {self._count_max} blocking queries on this node")
         watcher = Watcher(key, is_prefix=is_prefix, callback=callback)
         table = self._prefixes if is_prefix else self._keys
         if is_prefix and key not in table:
@@ -75,7 +76,7 @@ class Watches:
         return watcher
 
     def cancel(self, watcher: Watcher) -> None:
-        """Forget a watcher. Idempotent, also after its call."""
+        """Remove a watcher. Has no effect if it has already fired or been cancelled."""
         table = self._prefixes if watcher.is_prefix else self._keys
         group = table.get(watcher.key)
         if group is None or group.pop(watcher, None) is None:
@@ -94,9 +95,9 @@ class Watches:
             del self._lengths[len(key)]
 
     def changed_since(self, index: int, prefix: bytes) -> bool | None:
-        """Whether anything under ``prefix`` has changed after ``index``; None: that is not known.
+        """Whether any key under ``prefix`` has changed after ``index``, or None if that is unknown.
 
-        A parked list need not be read in full only to learn that it is still the same.
+        This saves a blocking list query from reading all its keys only to find them unchanged.
         """
         if index < self._known_from:
             return None
@@ -107,12 +108,12 @@ class Watches:
                 return True
         return False
 
-    # -- the store's side -------------------------------------------------------------------------
+    # -- notifications from the store ---------------------------------------------------------------
 
     def changed(self, index: int, key: bytes, tree: bool) -> None:
-        """The store applied a change of ``key``, or deleted everything under it (``tree``).
+        """Record a change to ``key`` or, with ``tree``, the deletion of everything under it.
 
-        The store calls it for each ``KeyChange``; it only notes who is concerned.
+        The store calls this for each ``KeyChange``. Watchers are not called until ``wake``.
         """
         recent = self._recent
         recent.append((index, key, tree))
@@ -141,29 +142,30 @@ class Watches:
                 self._hit[watched, True] = change
 
     def wake(self, applied: int = 0) -> None:
-        """Call everybody who is concerned, in the order in which they were noted.
+        """Call the affected watchers, in the order in which the changes were recorded.
 
-        ``applied`` is the store's index, up to which all changes have been noted, for who asks ``settled``.
+        ``applied`` is the store index up to which all changes have been recorded. It becomes
+        ``settled``.
         """
         while self._hit:
             hit, self._hit = self._hit, {}
             spent = [
-                self._take(key, is_prefix, came) for (key, is_prefix), (_, came) in hit.items()
+                self._take(key, is_prefix, before) for (key, is_prefix), (_, before) in hit.items()
             ]
             for group, (index, _) in zip(spent, hit.values(), strict=True):
                 for watcher in group:
                     watcher.callback(index)
         self.settled = max(self.settled, applied)
 
-    def _take(self, key: bytes, is_prefix: bool, came: int) -> dict[Watcher, int]:
-        """Forget and return those watchers of a key or a prefix that were among the first ``came``."""
+    def _take(self, key: bytes, is_prefix: bool, before: int) -> dict[Watcher, int]:
+        """Remove and return the watchers of a key or prefix with a sequence number below ``before``."""
         table = self._prefixes if is_prefix else self._keys
         group = table.get(key)
         if group is None:
             return {}
-        if came < self._came and max(group.values()) >= came:
-            table[key] = {watcher: at for watcher, at in group.items() if at >= came}
-            group = {watcher: at for watcher, at in group.items() if at < came}
+        if before < self._came and max(group.values()) >= before:
+            table[key] = {watcher: at for watcher, at in group.items() if at >= before}
+            group = {watcher: at for watcher, at in group.items() if at < before}
         else:
             self._drop(key, is_prefix=is_prefix)
         self.count -= len(group)

@@ -137,7 +137,7 @@ def test_a_write_larger_than_an_entry_is_refused_at_any_node(number: int) -> Non
     answers = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX))
     cluster.until(lambda: answers.calls)
     assert isinstance(answers.error, BadRequest)
-    assert "an entry of the log at most" in str(answers.error)
+    assert "the limit for a log entry" in str(answers.error)
 
 
 @pytest.mark.parametrize("number", [0, 1])

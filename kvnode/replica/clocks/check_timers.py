@@ -1,7 +1,7 @@
-"""When local checks expire, and when the services of critical checks are deregistered.
+"""Expires local TTL checks, and deregisters services whose checks stay critical.
 
-A TTL starts anew with each report that is applied. Nothing expires while a report is in the log and not
-applied yet, and an expiry is appended at once, so that it never stands behind a report that came in time
+Each applied update restarts a check's TTL. A check does not expire while an update to it is in the log
+but unapplied. An expiry is appended immediately, so it never overwrites an update that arrived in time
 (RC-61).
 """
 
@@ -20,49 +20,52 @@ from kvnode.store.encoding.catalog import CRITICAL, Check, fold
 from kvnode.store.store import Store
 
 RETRY_S: Final = 1.0
-"""Pause before an expiry or a deregistration is proposed again."""
+"""The delay before a failed expiry or deregistration is proposed again."""
 UNAPPLIED_S: Final = 0.1
-"""Pause before a check is looked at again about which there is an entry in the log that is not applied."""
+"""The delay before a due check with an unapplied update is evaluated again."""
 WALK_AT_ONCE: Final = 200
-"""Checks looked at in one tick, after a change of leader."""
+"""Checks scanned per tick after a leader change."""
 ENDS_AT_ONCE: Final = 200
-"""Checks that expire, and services that are deregistered, in one tick."""
+"""Maximum number of expiries per tick, and of deregistrations per tick."""
 DEREGISTER_MIN_S: Final = 60.0
-"""A service is not deregistered sooner than this, whatever was asked for, as in Consul."""
+"""A critical service stays registered for at least this long, whatever its definition says, as in
+Consul.
+"""
 EXPIRED: Final = "TTL expired"
 OUTPUT_MAX: Final = 4096
-"""Characters of output that a check keeps."""
+"""Maximum length of a check's output, in characters."""
 
 
 class CheckTimers:
-    """The deadlines of all local checks. Empty while this node does not lead."""
+    """The deadlines of all local checks. Empty unless this node is the leader."""
 
     def __init__(
-        self, store: Store, clock: LeaderClock, propose: Propose, told_index: Callable[[], int]
+        self, store: Store, clock: LeaderClock, propose: Propose, notified_index: Callable[[], int]
     ) -> None:
-        """Nothing is counted before ``begin``.
+        """Create the timers, which are idle until ``begin``.
 
         Args:
-            store: Where the checks are.
-            clock: What their time is counted by.
-            propose: Appends to the log at once.
-            told_index: Up to which log index ``changed`` was told of everything. The store may have applied
-                more, since it tells of a large batch in several turns.
+            store: The store that holds the checks.
+            clock: The leader's clock.
+            propose: Appends a command to the log immediately.
+            notified_index: Returns the log index up to which ``changed`` has received all changes. The
+                store may be further ahead, because it reports a large batch over several iterations.
         """
         self._store = store
         self._clock = clock
         self._propose = propose
-        self._told_index = told_index
+        self._notified_index = notified_index
         self._ttl = Deadlines[bytes]()
         self._critical = Deadlines[bytes]()
         self._reported_at: dict[bytes, int] = {}
-        """Index of the newest entry that this leader has appended about a check; nothing expires before
-        ``changed`` has heard of it."""
+        """The index of the latest update that this leader has appended for each check. The check cannot
+        expire until ``changed`` has received that update.
+        """
         self._walked: Check | None = None
-        """Up to which check those of the store were looked at; None: all were."""
+        """The last check that the initial scan has visited, or None once the scan is complete."""
 
     def begin(self) -> None:
-        """Give every check its time in full."""
+        """Restart the timers of all checks."""
         self.stop()
         self._walk(None)
 
@@ -74,14 +77,14 @@ class CheckTimers:
         self._walked = page[-1] if len(page) == WALK_AT_ONCE else None
 
     def stop(self) -> None:
-        """Forget all deadlines."""
+        """Clear all deadlines."""
         self._ttl.clear()
         self._critical.clear()
         self._reported_at.clear()
         self._walked = None
 
     def changed(self, check: Check | None) -> None:
-        """The store has written or removed a check; None: any may have changed."""
+        """Handle a check that the store has written or removed. None means that any may have changed."""
         if self._clock.term is None:
             return
         self._clock.advance()
@@ -105,7 +108,9 @@ class CheckTimers:
             self._critical.drop(key)
 
     def appended(self, command: Command, index: int) -> None:
-        """This leader has appended a command: no check that it reports on expires before it is applied."""
+        """Record a command that this leader appended. Checks that it updates cannot expire until it
+        applies.
+        """
         if isinstance(command, Idempotent):
             command = command.command
         if isinstance(command, Txn):
@@ -120,16 +125,16 @@ class CheckTimers:
 
     def _note(self, node: str, check_id: str, index: int) -> None:
         key = fold(node, check_id)
-        if key in self._ttl or self._walked is not None:  # the walk may yet come to it
+        if key in self._ttl or self._walked is not None:  # the scan may not have reached it yet
             self._reported_at[key] = index
 
     def run(self) -> None:
-        """Propose what is due."""
+        """Propose the expiries and deregistrations that are due."""
         if self._walked is not None:
             self._walk(self._walked)
         for key in self._ttl.take_due(self._clock.now, ENDS_AT_ONCE):
-            if self._reported_at.get(key, 0) > self._told_index():
-                # Its time begins anew then, if the entry was carried out.
+            if self._reported_at.get(key, 0) > self._notified_index():
+                # If the update succeeds, it will restart the TTL.
                 self._ttl.set(key, self._clock.now + UNAPPLIED_S)
                 continue
             check = self._find(key)
@@ -148,8 +153,8 @@ class CheckTimers:
         return self._store.registry().check(node, check_id)
 
     def _end(self, deadlines: Deadlines[bytes], key: bytes, command: Command) -> None:
-        def done(carried_out: bool) -> None:
-            if not carried_out:
+        def done(succeeded: bool) -> None:
+            if not succeeded:
                 deadlines.retry(key, self._clock.now + RETRY_S)
 
         self._propose(command, self._clock.in_this_term(done))

@@ -1,4 +1,4 @@
-"""Many deadlines in one heap: no task and no timer for each."""
+"""A heap of deadlines, which avoids a task or timer for each one."""
 
 from __future__ import annotations
 
@@ -7,75 +7,74 @@ import math
 from typing import Final, Generic, TypeVar
 
 PLACES_AT_ONCE: Final = 1000
-"""Places of the heap that are looked at in one call, stale ones included, so that a turn stays short."""
+"""Maximum number of heap items, including stale ones, visited per call. This prevents event-loop stalls."""
 _SPARE: Final = 1000
-"""Stale places that the heap may hold before it is rebuilt."""
+"""The heap is rebuilt when it has this many items more than twice the number of keys."""
 _MOVED: Final = 8
-"""While it is rebuilt, so many places are moved with each change."""
+"""During a rebuild, each change moves this many items to the new heap."""
 
 Key = TypeVar("Key", str, bytes)
 
 
 class Deadlines(Generic[Key]):
-    """When each of some keys is due, by a clock that the owner advances.
+    """Maps keys to deadlines. The owner supplies the current time.
 
-    A key that was due is *taken*: the owner has proposed its end, and ``take_due`` does not return it again
-    until it has a new deadline.
+    A key that ``take_due`` has returned is *taken*: the owner has proposed its expiry, and it is not
+    returned again until it has a new deadline.
     """
 
     __slots__ = ("_at", "_heap", "_moved", "_old")
 
     def __init__(self) -> None:
-        """Nothing is due."""
         self._at: dict[Key, float] = {}
-        """Infinity: the key was taken."""
+        """The current deadline of each key, or infinity if the key is taken."""
         self._heap: list[tuple[float, Key]] = []
-        """Deadlines as they once were: when one comes up, ``_at`` says whether it still holds."""
+        """Deadlines that may be stale. Each is checked against ``_at`` when it is popped."""
         self._old: list[tuple[float, Key]] = []
-        """What is left of the former heap while a new one is built. It counts as well."""
+        """The remainder of the previous heap during a rebuild. Its items are still valid."""
         self._moved: set[Key] = set()
-        """Keys that have come from there: each needs one place."""
+        """The keys already moved from ``_old``, so that each gets only one item in the new heap."""
 
     def __contains__(self, key: Key) -> bool:
-        """Whether a key has a deadline, or was taken."""
+        """Whether a key has a deadline or is taken."""
         return key in self._at
 
     def __len__(self) -> int:
-        """How many keys have a deadline, or were taken."""
+        """Return the number of keys that have a deadline or are taken."""
         return len(self._at)
 
     def is_taken(self, key: Key) -> bool:
-        """Whether a key was due, and has no new deadline since."""
+        """Whether ``take_due`` has returned the key and it has had no new deadline since."""
         return self._at.get(key) == math.inf
 
     def set(self, key: Key, at: float) -> None:
-        """Give a key a deadline, in place of an older one."""
+        """Set or replace the deadline of a key."""
         before = self._at.get(key)
         self._at[key] = at
         if before is None or at < before:
             heapq.heappush(self._heap, (at, key))
             self._rebuild_if_stale()
-        # Else the heap's older place comes up first, and finds the new deadline in the table.
+        # Otherwise the existing, earlier item is popped first and then pushed with the new deadline.
 
     def retry(self, key: Key, at: float) -> None:
-        """Give a key a new deadline if it is still taken: what was proposed came to nothing."""
+        """Give a key a new deadline after its expiry failed, unless it is no longer taken."""
         if self.is_taken(key):
             self.set(key, at)
 
     def drop(self, key: Key) -> None:
-        """Forget a key. Idempotent."""
+        """Remove a key if it is present."""
         if self._at.pop(key, None) is not None:
             self._rebuild_if_stale()
 
     def clear(self) -> None:
-        """Forget all keys."""
+        """Remove all keys."""
         self._at.clear()
         self._heap.clear()
         self._old.clear()
         self._moved.clear()
 
     def take_due(self, now: float, at_most: int) -> list[Key]:
-        """Take the keys whose deadlines have come, the earliest first."""
+        """Mark up to ``at_most`` due keys as taken and return them, earliest first."""
         due: list[Key] = []
         for _ in range(PLACES_AT_ONCE):
             heap, old = self._heap, self._old
@@ -99,7 +98,7 @@ class Deadlines(Generic[Key]):
                 return
             self._old, self._heap = self._heap, []
         for _ in range(min(_MOVED, len(self._old))):
-            _, key = self._old.pop()  # without its last place it is still a heap
+            _, key = self._old.pop()  # removing the last item preserves the heap order
             at = self._at.get(key, math.inf)
             if at < math.inf and key not in self._moved:
                 self._moved.add(key)

@@ -1,8 +1,8 @@
-"""When keys with a time to live are deleted.
+"""Deletes keys whose TTL has expired.
 
-A key is never deleted before its time is over, counted from when this leader applied the write that began it:
-the client sent that earlier. A proposed deletion names the index at which the key's time began, so that a key
-which was written anew meanwhile is left alone, whichever entry comes first.
+A key never expires early: its TTL is measured from when this leader applied the write, which is after
+the client sent it. A proposed expiry includes the index at which the TTL started, so a key that has
+been rewritten in the meantime survives, whichever entry comes first.
 """
 
 from __future__ import annotations
@@ -15,51 +15,55 @@ from kvnode.store.commands.kv_extra import KvExpire
 from kvnode.store.store import Store
 
 RETRY_S: Final = 1.0
-"""Pause before a deletion is proposed again."""
+"""The delay before a failed expiry is proposed again."""
 WALK_AT_ONCE: Final = 500
-"""Keys looked at in one tick, after a change of leader."""
+"""Keys scanned per tick after a leader change."""
 EXPIRE_AT_ONCE: Final = 256
-"""Keys whose deletion is proposed in one tick."""
+"""Maximum number of keys expired per tick."""
 KEYS_PER_ENTRY: Final = 64
-"""So that applying an entry stays short."""
+"""Maximum number of keys per expiry entry, so that the entry is quick to apply."""
 
 Timed = tuple[bytes, int]
-"""A key, and the index at which its time began."""
+"""A key and the index at which its TTL started."""
 
 
 class KeyTimers:
-    """The deadlines of all keys that expire, about 250 bytes each. Empty while this node does not lead."""
+    """The deadlines of all keys with a TTL, about 250 bytes each. Empty unless this node is the leader."""
 
     def __init__(self, store: Store, clock: LeaderClock, propose: Propose) -> None:
-        """Nothing is counted before ``begin``."""
+        """The timers are idle until ``begin``."""
         self._store = store
         self._clock = clock
         self._propose = propose
         self._deadlines = Deadlines[bytes]()
         self._since: dict[bytes, int] = {}
-        """The index at which the time of each of them began. The store may know of a later one already,
-        while it still tells what a large batch has changed."""
+        """The index at which each key's TTL started. The store may already have a later one while it is
+        still reporting the changes of a large batch.
+        """
         self._walked: bytes | None = None
-        """Up to which key the store's keys were looked at; None: all were."""
+        """The last key that the initial scan has visited, or None once the scan is complete."""
 
     @property
     def count(self) -> int:
-        """Keys whose time is being counted."""
+        """The number of keys with a running timer."""
         return len(self._deadlines)
 
     def begin(self) -> None:
-        """Give every key its time in full."""
+        """Restart the TTL of every key."""
         self.stop()
         self._walked = b""
 
     def stop(self) -> None:
-        """Forget all deadlines."""
+        """Clear all deadlines."""
         self._deadlines.clear()
         self._since.clear()
         self._walked = None
 
     def changed(self, key: bytes, since: int, ttl_ns: int) -> None:
-        """The store tells when a key's time began; 0: it does not expire. No key: any may have changed."""
+        """Handle a TTL that started at index ``since``, or was removed if ``since`` is 0.
+
+        An empty ``key`` means that any key may have changed.
+        """
         if self._clock.term is None:
             return
         if not key:
@@ -76,7 +80,7 @@ class KeyTimers:
         self._since[key] = since
 
     def run(self) -> None:
-        """Propose the deletions that are due."""
+        """Propose the expiries that are due."""
         if self._walked is not None:
             self._walk(self._walked)
         due = self._deadlines.take_due(self._clock.now, EXPIRE_AT_ONCE)
@@ -84,14 +88,14 @@ class KeyTimers:
             self._expire(tuple([(key, self._since[key]) for key in due[at : at + KEYS_PER_ENTRY]]))
 
     def _expire(self, keys: tuple[Timed, ...]) -> None:
-        def done(carried_out: bool) -> None:
-            if not carried_out:
+        def done(succeeded: bool) -> None:
+            if not succeeded:
                 self.failed(keys)
 
         self._propose(KvExpire(keys), self._clock.in_this_term(done))
 
     def failed(self, keys: tuple[Timed, ...]) -> None:
-        """The deletions that were proposed may not come about: propose them again."""
+        """Schedule a retry for keys whose proposed expiry may have failed."""
         for key, since in keys:
             if self._since.get(key) == since:
                 self._deadlines.retry(key, self._clock.now + RETRY_S)

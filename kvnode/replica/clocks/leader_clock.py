@@ -1,4 +1,4 @@
-"""The clock by which a leader lets sessions, checks and keys end (RC-61)."""
+"""The clock by which the leader expires sessions, checks and keys (RC-61)."""
 
 from __future__ import annotations
 
@@ -13,63 +13,67 @@ from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 
 STEP_MAX_S: Final = 1.0
-"""So much of one step between two looks is counted; what is longer was a pause of this process. And only for
-so long time goes on while the store stands still."""
+"""The most that the clock advances in one step; a longer gap means that the process was paused. The
+clock also stops once the store has made no progress for this long.
+"""
 
 Propose = Callable[[Command, Done[Result]], None]
-"""Proposes a command if this node leads, and fails otherwise: what one leader's clock decided is never
-passed on to another leader, whose clock has just begun."""
+"""Proposes a command if this node is the leader, and fails otherwise. An expiry must never be forwarded
+to another leader, which has just restarted its timers.
+"""
 
 
 class Timers(Protocol):
-    """What runs by a leader's clock, and only while this node leads."""
+    """A set of timers that runs on the leader's clock, and only while this node is the leader."""
 
     def begin(self) -> None:
-        """This node leads from now on: everything gets its time in full."""
+        """Restart all timers, because this node has become the leader."""
 
     def stop(self) -> None:
-        """This node does not lead."""
+        """Clear all timers, because this node is no longer the leader."""
 
     def run(self) -> None:
-        """End what is due. Called with every tick, once the leader knows all that was committed before."""
+        """Propose the expiries that are due. Called on each tick once the leader has committed in its
+        term.
+        """
 
 
 class LeaderClock:
-    """Counts seconds while this node leads, and starts and stops the timers that depend on it.
+    """Counts seconds while this node is the leader, and starts and stops the timers that use it.
 
-    It never shows when something happened, only how long something has lasted. Time in which the process
-    stood still is hardly in it. Nor is time in which nobody could renew anything: because the volume was
-    full, or a long command was being applied, or a restore carried out. Renewals are answered from the store.
+    It measures durations, not points in time. It excludes most of any process pause. It also excludes
+    periods in which clients cannot renew: while the volume is full, or while a long command or a
+    restore blocks the store, from which renewals are served.
 
     Attributes:
-        term: The term in which this node leads; None: it does not.
-        now: Seconds counted up to the last ``advance``.
+        term: The term in which this node is the leader, or None if it is not the leader.
+        now: The seconds counted up to the last ``advance``.
     """
 
     def __init__(self, node: Node) -> None:
-        """Stand still until ``follow`` finds that this node leads."""
+        """The clock is stopped until ``follow`` finds that this node is the leader."""
         self._node = node
         self._timers: tuple[Timers, ...] = ()
         self.term: Term | None = None
         self.now = 0.0
-        self._looked_at = 0.0
+        self._advanced_at = 0.0
         self._applied = 0
-        """The store's index at the last tick."""
+        """The store's applied index at the previous tick."""
         self._moved_at = 0.0
-        """When it had changed, or everything was applied."""
+        """The last time at which the store made progress or had nothing to apply."""
 
     def drive(self, *timers: Timers) -> None:
-        """Begin, stop and run these, in this order."""
+        """Set the timers to start, stop and run, in this order."""
         self._timers = timers
 
     def follow(self) -> None:
-        """Notice whether this node has begun or ceased to lead. Called before any request is handled."""
+        """Start or stop the timers if leadership has changed. Call this before handling any request."""
         node = self._node
         term = node.raft.term if node.is_leader else None
         if term == self.term:
             return
         self.term = term
-        self._looked_at = self._moved_at = node.scheduler.time()
+        self._advanced_at = self._moved_at = node.scheduler.time()
         for timers in self._timers:
             if term is None:
                 timers.stop()
@@ -77,43 +81,43 @@ class LeaderClock:
                 timers.begin()
 
     def tick(self) -> None:
-        """Run the timers if this node leads."""
+        """Advance the clock and run the timers if this node is the leader."""
         self.follow()
         if self.term is None or not self._node.raft.has_term_commit:
             return
-        if self._stands_still():
+        if self._is_blocked():
             return
         self.advance()
         for timers in self._timers:
             timers.run()
 
-    def _stands_still(self) -> bool:
-        """Whether nobody could renew anything: the log takes no entries, or what is committed has waited for
-        long and nothing was applied meanwhile.
-        """
+    def _is_blocked(self) -> bool:
+        """Whether renewals are blocked, because the volume is full or applying entries has stalled."""
         node, time = self._node, self._node.scheduler.time()
         before, self._applied = self._applied, node.store.applied_index
         if before != self._applied or self._applied >= node.raft.log.commit_index:
             self._moved_at = time
         if not node.is_volume_full and time - self._moved_at <= STEP_MAX_S:
             return False
-        self._looked_at = time
+        self._advanced_at = time
         return True
 
     def advance(self) -> float:
-        """Count up to this moment, and return ``now``.
+        """Advance the clock to the present, and return ``now``.
 
-        Also before a deadline is set: a time that began at the last look would end too early.
+        Call this before setting a deadline. A TTL measured from the previous reading would expire
+        early.
         """
         time = self._node.scheduler.time()
-        self.now += min(max(0.0, time - self._looked_at), STEP_MAX_S)
-        self._looked_at = time
+        self.now += min(max(0.0, time - self._advanced_at), STEP_MAX_S)
+        self._advanced_at = time
         return self.now
 
     def in_this_term(self, done: Callable[[bool], None]) -> Done[Result]:
-        """Return a call-back for a proposal; it tells ``done`` whether the command was carried out.
+        """Return a callback for a proposal that calls ``done`` with whether the command succeeded.
 
-        It tells nothing once this node has ceased to lead in the present term: all timers were cleared then.
+        ``done`` is not called if this node has lost leadership in the meantime, because that clears all
+        timers.
         """
         term = self.term
 

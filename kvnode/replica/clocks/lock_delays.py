@@ -1,11 +1,12 @@
-"""Whether the lock-delay of a key is over, by this node's own clock (RC-62).
+"""Determines by this node's own clock whether a key's lock-delay has elapsed (RC-62).
 
-The store knows at which index the lock-delay of a key began and how long it is, but not when that was. So
-every node notes at what time it learned of the ends of sessions, and the next leader can go on counting. A
-node that starts, or that gets a snapshot, counts from that moment: a delay may become longer, never shorter.
+The store records the index at which a lock-delay began and its duration, but not the time. Every node
+therefore records when it applied the end of each session, so that a new leader can continue the count.
+After a restart or a snapshot, a node counts from that moment, so a delay may be extended but never
+shortened.
 
-Nothing here reads the wall clock, and nothing of it is replicated. The leader only decides whether it
-proposes a lock, and the store refuses a lock that the leader decided on too early (``KvLock.as_of``).
+This state is not replicated and does not use the wall clock. The leader only decides whether to propose
+a lock. The store rejects the lock if a delay began after that decision (``KvLock.as_of``).
 """
 
 from __future__ import annotations
@@ -23,30 +24,30 @@ from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
 
 MARKS_MAX: Final = 4096
-"""Times remembered; when there are more, the oldest delays are taken for younger than they are."""
+"""Maximum number of timestamps retained. Beyond that, the oldest delays are treated as more recent."""
 _LONGEST_S: Final = LOCK_DELAY_MAX_NS / 1e9
 
 
 class LockDelays:
-    """When sessions ended, as far as this node knows."""
+    """The local times at which this node learned that sessions had ended."""
 
     def __init__(self, store: Store, time: Callable[[], float]) -> None:
-        """Count from now for everything that the store holds already. ``time``: monotonic seconds."""
+        """Delays that are already in the store count from now. ``time`` returns monotonic seconds."""
         self._store = store
         self._time = time
         self._indexes: list[int] = []
         self._times: list[float] = []
-        """The sessions that ended up to ``_indexes[i]`` were known here at ``_times[i]``."""
+        """At ``_times[i]``, this node knew of all sessions that ended up to index ``_indexes[i]``."""
         self._over = 0
-        """The sessions that ended up to here have been known for longer than any lock-delay lasts."""
+        """Sessions that ended up to this index did so longer ago than the maximum lock-delay."""
         self.restart()
 
     def restart(self) -> None:
-        """The store's state came from elsewhere: count from now."""
+        """Count all delays from now, because the store's state has been replaced."""
         self._indexes, self._times = [self._store.data_index], [self._time()]
 
     def ended(self, index: int) -> None:
-        """A session ended at ``index``, as this node learns now."""
+        """Record that this node has just applied the end of a session at ``index``."""
         now = self._time()
         if index <= self._indexes[-1]:
             return
@@ -56,11 +57,11 @@ class LockDelays:
         self._indexes.append(index)
         self._times.append(now)
         if len(self._indexes) > MARKS_MAX:
-            # What the first mark stood for is timed by the second now: later, so longer.
+            # The oldest sessions now use the second timestamp, which can only extend their delays.
             del self._indexes[0], self._times[0]
 
     def over_upto(self) -> int:
-        """Return up to which index every lock-delay is over, whatever its length."""
+        """Return the index up to which every lock-delay has elapsed, whatever its duration."""
         horizon = self._time() - _LONGEST_S
         count = bisect_left(self._times, horizon)
         if count:
@@ -71,7 +72,7 @@ class LockDelays:
         return self._over
 
     def is_running(self, key: bytes) -> bool:
-        """Whether the key is in a lock-delay."""
+        """Whether a lock-delay is in effect for the key."""
         found = self._store.lock_delay(key)
         if found is None:
             return False
@@ -80,19 +81,20 @@ class LockDelays:
             return False
         at = bisect_left(self._indexes, index)
         if at == len(self._times):
-            return True  # it ended just now
+            return True  # the session has only just ended
         return self._time() - self._times[at] < delay_ns / 1e9
 
     def judge(self, command: KvLock | Txn | KvPut | Idempotent) -> Result | Command:
-        """Decide whether the leader proposes a command that may lock keys.
+        """Apply lock-delays to a command that may lock keys, before the leader proposes it.
 
         Returns:
-            The command, with the index up to which lock-delays were taken into account. Or, if a lock-delay
-            runs, the answer to give without proposing it; for a transaction it names only the locks.
+            The command to propose, stamped with the index up to which lock-delays were checked. If a
+            lock-delay is in effect, the result to return instead. For a transaction, that result lists
+            only the failed locks.
         """
         index = self._store.data_index
         if isinstance(command, Idempotent):
-            # It may have been executed already, and then that is the answer: so the log decides.
+            # It may have been executed already, and only the state machine knows the original result.
             return command._replace(command=self._stamp(command.command))
         if isinstance(command, KvPut) and command.mode != PutMode.LOCK:
             return command
@@ -108,8 +110,10 @@ class LockDelays:
         return command._replace(as_of=index) if locks else command
 
     def _stamp(self, command: Command) -> Command:
-        """Write into a command up to which index lock-delays were taken into account; 0 if one runs that
-        concerns it, so that the store refuses the lock.
+        """Stamp a command with the index up to which lock-delays were checked.
+
+        The stamp is 0 if a delay is in effect for one of its keys, which makes the store reject the
+        lock.
         """
         keys: list[bytes] = []
         if isinstance(command, (KvLock, KvPut)):

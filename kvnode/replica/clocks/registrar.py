@@ -1,17 +1,18 @@
-"""Members in the catalog: the leader registers them as nodes, and keeps their health.
+"""The leader registers the cluster's members in the catalog and maintains their health.
 
-Every member is a node of the catalog with the service ``consul`` and the check ``serfHealth``. The leader
-compares that with the membership several times a second and proposes what is missing, so a registration
-that somebody took away comes back.
+Every member is a catalog node with the service ``consul`` and the check ``serfHealth``. The leader
+reconciles the catalog with the membership several times per second, so a deleted registration is
+restored.
 
-**When a member is unhealthy.** A member's check turns critical once the leader has not heard it for
-``node_failure_s``, and passing again when it has heard it for a moment without a break. The time is the
-leader's own, without its pauses, and starts anew with each leader. It is long on purpose: sessions made
-through a node belong to it, their clients are mostly elsewhere, and a node that is restarted, or whose pod
-moves, must not cost them their locks. What a dead *client* held is freed by the session's TTL.
+A member's check becomes critical once the leader has not heard from it for ``node_failure_s``, and
+passes again after a short period of continuous contact. The time is measured by the leader's clock and
+restarts with each new leader. The timeout is deliberately long, because a critical check invalidates
+the sessions created through that node. Their clients usually run elsewhere, and should not lose their
+locks when a node restarts or its pod moves. The locks of a dead *client* are released by the session's
+TTL.
 
-A member that leaves is deregistered, and ends with it the sessions that kept the default check; sessions
-without checks do not depend on a node, and go on.
+A member that leaves is deregistered, which invalidates its sessions that have the default check.
+Sessions without checks do not depend on a node, and survive.
 """
 
 from __future__ import annotations
@@ -31,26 +32,27 @@ from kvnode.store.encoding.catalog import CRITICAL, MEMBER_CHECK, PASSING, Check
 from kvnode.store.encoding.catalog import Node as CatalogNode
 
 SERVICE: Final = "consul"
-"""What clients look for: the service that every server offers."""
+"""The service that every server registers, under the name that Consul's clients expect."""
 RECOVERY_S: Final = 1.0
-"""For so long a member must have been heard without a break before it is healthy again."""
+"""A member must be continuously reachable for this long before it is healthy again."""
 ROUND_S: Final = 0.25
-"""So often the catalog is compared with the membership."""
+"""The interval between reconciliation rounds."""
 SETTLED_S: Final = 5.0
-"""Who has been heard for so long is compared less often where there are many members."""
+"""In a large cluster, a member that has been reachable for this long is reconciled less often."""
 COMPARED: Final = 16
-"""So many of them in each round."""
+"""The number of such stable members that are reconciled per round."""
 SWEEP_ROUNDS: Final = 240
-"""Every so many rounds (a minute), and after each change of membership, the whole catalog is searched for
-members that have left."""
+"""The catalog is scanned for former members after this many rounds (one minute), and after each
+membership change.
+"""
 SWEPT: Final = 500
-"""So many of its nodes in each round."""
+"""The number of catalog nodes scanned per round."""
 _ALIVE: Final = "Agent alive and reachable"
 _LOST: Final = "Agent not live or unreachable"
 
 
 class _Contact:
-    """How long the leader has heard, or not heard, the members of one name."""
+    """How long the members with one name have been continuously reachable or unreachable."""
 
     __slots__ = ("heard_s", "silent_s")
 
@@ -64,40 +66,41 @@ class _Contact:
 
 
 class Registrar:
-    """Keeps the members in the catalog, while this node leads."""
+    """Keeps the members registered in the catalog while this node is the leader."""
 
     def __init__(self, node: Node, clock: LeaderClock, book: AddressBook, propose: Propose) -> None:
-        """``propose`` appends to the log at once."""
+        """``propose`` must append to the log immediately."""
         self._node = node
         self._clock = clock
         self._propose_now = propose
         self._book = book
         self._contacts: dict[str, _Contact] = {}
         self._pending: set[str] = set()
-        """Names of nodes about which something is proposed and not decided yet."""
+        """The names of nodes for which a proposal is in flight."""
         self._round_at = 0.0
-        """When the last round was, by the clock."""
+        """The time of the previous round, by the leader's clock."""
         self._rounds = 0
         self._has_changed = self._is_sweeping = False
         self._swept: CatalogNode | None = None
-        """Up to which node the catalog was searched; None: the search begins with the first."""
+        """The last catalog node scanned, or None to start from the beginning."""
 
     def begin(self) -> None:
-        """This node leads from now on: every member gets its time in full."""
+        """Restart every member's failure timeout, because this node has become the leader."""
         self.stop()
         self._round_at = self._clock.now
         self.members_changed()
         if not self._node.raft.is_transferring:
-            self._introduce()
+            self._register_new_members()
 
     def stop(self) -> None:
-        """This node does not lead."""
+        """Clear all state, because this node is no longer the leader."""
         self._contacts.clear()
         self._pending.clear()
 
-    def _introduce(self) -> None:
-        """Register members that nobody has registered, before any request that is waiting: a client of
-        a new cluster may make a session at once.
+    def _register_new_members(self) -> None:
+        """Register the members that are missing from the catalog, ahead of any queued request.
+
+        A client of a new cluster may create a session immediately, which requires its node.
         """
         self._has_changed = False
         registry = self._node.store.registry()
@@ -106,9 +109,9 @@ class Registrar:
                 self._propose(name, self._register(name, members, registry, PASSING))
 
     def run(self) -> None:
-        """Compare the catalog with the membership, several times a second."""
-        if self._has_changed:  # a newcomer is ready in a moment, and its clients register services
-            self._introduce()
+        """Reconcile the catalog with the membership, if a round is due."""
+        if self._has_changed:  # a new member's clients will soon register services on it
+            self._register_new_members()
         step_s = self._clock.now - self._round_at
         if step_s < ROUND_S:
             return
@@ -119,7 +122,7 @@ class Registrar:
         for number, (name, members) in enumerate(named.items()):
             contact = self._contacts[name]
             contact.add(step_s, heard=any(is_reachable(member.node_id) for member in members))
-            if contact.heard_s > SETTLED_S and not self._is_turn_of(number, len(named)):
+            if contact.heard_s > SETTLED_S and not self._is_due(number, len(named)):
                 continue
             command = self._register(name, members, registry, self._status(name, registry))
             if not _is_registered(command, registry):
@@ -129,32 +132,32 @@ class Registrar:
         self._rounds += 1
 
     def _sweep(self, registry: Registry, named: dict[str, list[Member]]) -> None:
-        """Search the next nodes of the catalog for members that have left."""
+        """Scan the next page of catalog nodes, and deregister former members."""
         page = registry.nodes_after(self._swept, SWEPT)
         left = [
             node.name for node in page if node.name not in named and _is_member(node.name, registry)
         ]
         for name in left:
             self._propose(name, Deregister(name, keeps_unbound=True))
-        # It stays until they are gone: something else about them may be under way, or this fail.
+        # Repeat this page until they are gone: the proposal may fail or be skipped for one in flight.
         if not left:
             self._swept = page[-1] if len(page) == SWEPT else None
         self._is_sweeping = bool(left) or self._swept is not None
 
-    def _is_turn_of(self, number: int, count: int) -> bool:
-        """Whether a member that is well is compared with the catalog in this round."""
+    def _is_due(self, number: int, count: int) -> bool:
+        """Whether the stable member at position ``number`` is reconciled in this round."""
         return (number - self._rounds * COMPARED) % count < COMPARED
 
     def members_changed(self) -> None:
-        """A membership was committed: look at the whole catalog, from the next round on."""
+        """Rescan the whole catalog from the next round on, because a membership was committed."""
         self._has_changed = True
         self._rounds = 0
         self._swept = None
 
     def _members(self) -> dict[str, list[Member]]:
-        """Members by name: while one is replaced by a newer incarnation there are two."""
+        """Group the members by name. A name has two members while a new incarnation replaces an old one."""
         log = self._node.raft.log
-        # A removal that is not committed may still be rolled back.
+        # Use the committed membership, because an uncommitted removal may still be rolled back.
         membership = log.membership_at(max(log.commit_index, Index(min(1, log.last_index))))
         named: dict[str, list[Member]] = {}
         for member in sorted(membership.members, key=lambda member: member.name):
@@ -214,7 +217,7 @@ class Registrar:
         self._pending.add(name)
         if isinstance(command, Register) and command.checks[0].status == CRITICAL:
             self._node.trace("member_lost", {"member": name, "term": self._node.raft.term})
-        done = self._clock.in_this_term(lambda _carried_out: self._pending.discard(name))
+        done = self._clock.in_this_term(lambda _succeeded: self._pending.discard(name))
         self._propose_now(command, done)
 
 
@@ -226,7 +229,7 @@ def _service_meta(*, voter: bool) -> tuple[tuple[str, str], ...]:
 
 
 def _is_registered(command: Register, registry: Registry) -> bool:
-    """Whether the registry says already what the command would."""
+    """Whether the catalog already contains everything that the command would register."""
     node, service, check = command.record, command.service, command.checks[0]
     assert node is not None
     assert service is not None
@@ -244,6 +247,6 @@ def _same(
 
 
 def _is_member(name: str, registry: Registry) -> bool:
-    """Whether a node was registered as a member; whoever registers one itself has no such check."""
+    """Whether a catalog node was registered as a member. Nodes registered by clients lack this check."""
     check = registry.check(name, MEMBER_CHECK)
     return check is not None and check.is_local

@@ -1,14 +1,15 @@
-"""Renewals of sessions, on their way to the leader.
+"""Forwards session renewals to the leader, and serves them there.
 
-A renewal is a request to the leader that is in no log: only the leader counts the time of sessions. It is
-answered after a majority has confirmed the leader in a round that began after the renewal came (RC-61): a
-node that leads no more must not promise time that the next leader does not know of. The next leader gave
-every session its time in full, so that it may well answer the renewal.
+A renewal writes no log entry, because only the leader tracks session TTLs. It succeeds only after a
+quorum has confirmed the leader in a round that began after the renewal arrived (RC-61). Otherwise a
+deposed leader could grant time that its successor does not know of. A renewal is safe to retry with the
+successor, which has restarted every TTL.
 
-It also waits until the store holds what was committed before. Not so while a restored state takes the store's
-place: that may take longer than clients wait before they give up their session. The old state answers then,
-as if the renewal had come just before the restore, which may end any session without notice. A session that
-it does not have may be in the new one, which other nodes may show already: that renewal is asked for again.
+A renewal also waits until the store has applied all previously committed entries, except while a
+restore replaces the store, which can take longer than clients wait before abandoning their session. It
+is then served from the old state, as if it had arrived just before the restore, which may invalidate
+any session anyway. A session missing from the old state may exist in the new one, which other nodes may
+already serve, so that renewal is retried.
 """
 
 from __future__ import annotations
@@ -42,17 +43,17 @@ from kvnode.wire_limits import ARRAY_LEN_MAX
 
 RENEWALS_PER_REQUEST_MAX: Final = 256
 REQUESTS_MAX: Final = 8
-"""Batches of renewals under way; what comes meanwhile gathers into the next one."""
+"""Maximum number of batches in flight. Further renewals are collected for the next batch."""
 ANSWER_BYTES_MAX: Final = 1 << 20
-"""Of the sessions in one answer; further ones are asked for again."""
+"""Maximum size of the sessions in one response. The remaining renewals are retried."""
 AGAIN: Final = False
-"""In an answer: neither a session nor None, but "ask again"."""
+"""In a response, means "retry this renewal", in place of a session or None."""
 
 _NO_LEADER: Final = "No cluster leader"
 
 
 class _Renewal:
-    """One client that waits."""
+    """One pending renewal."""
 
     __slots__ = ("deadline", "done", "session_id")
 
@@ -63,17 +64,17 @@ class _Renewal:
 
 
 class _Confirmed(NamedTuple):
-    """Renewals that came before a majority has confirmed that this node leads."""
+    """A batch of renewals for which a quorum has confirmed this leader."""
 
     index: Index  # type: ignore[assignment]  # a field, not tuple.index
-    """What was committed then."""
+    """The commit index at the time of the confirmation."""
     ids: list[str]
     done: Done[Any]
     deadline: float
 
 
 class Renewals:
-    """The renewals that this node's clients and its peers have asked for."""
+    """The pending renewals of this node's clients and peers."""
 
     def __init__(
         self,
@@ -85,16 +86,15 @@ class Renewals:
         is_restoring: Callable[[], bool],
         is_closing: Callable[[], bool],
     ) -> None:
-        """Nobody waits.
+        """Create an empty queue.
 
         Args:
             node: This node.
-            clock: By which this node counts the time of sessions while it leads.
-            renew: Gives a session its whole time again, on the leader.
-            confirm_leader: Calls back once a majority has confirmed that this node leads, with what was
-                committed.
-            is_restoring: Whether a restored state is taking the store's place.
-            is_closing: Whether new requests are refused, because the node is about to stop.
+            clock: The clock that measures TTLs while this node is the leader.
+            renew: Restarts a session's TTL on the leader.
+            confirm_leader: Calls back with the commit index once a quorum has confirmed this leader.
+            is_restoring: Whether a restore is replacing the store.
+            is_closing: Whether the node is shutting down and rejects new requests.
         """
         self._node = node
         self._clock = clock
@@ -104,23 +104,23 @@ class Renewals:
         self._is_closing = is_closing
         self._waiting: deque[_Renewal] = deque()
         self._confirmed: deque[_Confirmed] = deque()
-        """Batches that wait for the store of this leader."""
+        """Batches that are waiting for this leader's store to catch up."""
         self._requests = 0
-        """Batches under way."""
+        """The number of batches in flight."""
         self._sent = 0
-        """Renewals in them."""
+        """The number of renewals in those batches."""
 
     @property
     def count(self) -> int:
-        """Renewals that are not answered yet."""
+        """The number of pending renewals."""
         return len(self._waiting) + self._sent
 
     def renew(self, session_id: str, done: Done[Session]) -> None:
-        """Give a session its whole time again; see ``ReplicaFacade.renew_session``."""
+        """Restart a session's TTL; see ``ReplicaFacade.renew_session``."""
         node = self._node
         error: KvnodeError | None = None
         if not is_session_id(session_id):
-            error = BadRequest("a session id has 36 characters")
+            error = BadRequest("a session ID must have 36 characters")
         elif node.stopped or self._is_closing():
             error = NoLeader(STOPPING)
         elif self.count >= node.settings.waiting_requests_max:
@@ -133,7 +133,7 @@ class Renewals:
         node.wake()
 
     def flush(self) -> None:
-        """Every turn: renew what waits if this node leads, or else ask the leader."""
+        """Start the queued renewals on the leader, or forward them to it. Called in every cycle."""
         node = self._node
         while self._waiting and self._requests < REQUESTS_MAX:
             leader = node.raft.leader_id
@@ -148,7 +148,7 @@ class Renewals:
             self._requests += 1
             self._sent += len(batch)
             ids = [renewal.session_id for renewal in batch]
-            done = partial(self._answered, batch)
+            done = partial(self._on_response, batch)
             if node.is_leader:
                 self._renew_confirmed(ids, done)
             else:
@@ -156,20 +156,20 @@ class Renewals:
                 node.transport.request(leader, "renew", ids, timeout_s, done)
 
     def serve_renew(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """Answer a peer that forwarded renewals; they are not forwarded again (RC-59)."""
+        """Serve renewals that a peer has forwarded. They are never forwarded again (RC-59)."""
         if (
             not isinstance(payload, (list, tuple))
             or not 0 < len(payload) <= RENEWALS_PER_REQUEST_MAX
             or not all(map(is_session_id, payload))
         ):
-            done(None, RemoteProtocolError("forwarded renewals have the wrong form"))
+            done(None, RemoteProtocolError("forwarded renewals are malformed"))
         elif not self._node.is_leader:
             done(None, NotLeader(self._node.raft.leader_id))
         else:
             self._renew_confirmed(list(payload), lambda found, error: done(_portable(found), error))
 
     def _renew_confirmed(self, ids: list[str], done: Done[Any]) -> None:
-        """Renew once this node is known to lead, and knows of every session that there is."""
+        """Renew the sessions once this leader is confirmed and its store has caught up."""
 
         def confirmed(index: Index | None, error: KvnodeError | None) -> None:
             if index is None:
@@ -182,9 +182,9 @@ class Renewals:
         self._confirm_leader(confirmed)
 
     def answer(self) -> None:
-        """Every turn, after entries were applied: renew what need not wait for the store any more."""
+        """Complete the batches that no longer wait for the store. Called in every cycle, after applying."""
         waiting = self._confirmed
-        while waiting and self._may_answer(waiting[0].index):
+        while waiting and self._can_complete(waiting[0].index):
             _, ids, done, _ = waiting.popleft()
             self._clock.follow()
             if self._clock.term is None:
@@ -192,32 +192,32 @@ class Renewals:
             else:
                 done(self._renew(ids), None)
 
-    def _may_answer(self, index: Index) -> bool:
+    def _can_complete(self, index: Index) -> bool:
         node = self._node
         applied = Index(node.store.applied_index)
         if applied >= index or not node.is_leader:
             return True
-        # What an earlier leader has told its clients is there once something of this term is.
+        # Once an entry of this term is applied, so is everything that earlier leaders acknowledged.
         return self._is_restoring() and node.raft.log.term_at(applied) == node.raft.term
 
     def _renew(self, ids: list[str]) -> list[Any]:
-        room = ANSWER_BYTES_MAX
+        bytes_left = ANSWER_BYTES_MAX
         found: list[Any] = []
         for session_id in ids:
-            if room <= 0:
+            if bytes_left <= 0:
                 found.append(AGAIN)
                 continue
             session = self._renew_session(session_id)
             if session is not None:
-                room -= _size(session)
+                bytes_left -= _size(session)
             found.append(AGAIN if session is None and self._is_restoring() else session)
         return found
 
-    def _answered(self, batch: list[_Renewal], found: Any, error: KvnodeError | None) -> None:
+    def _on_response(self, batch: list[_Renewal], found: Any, error: KvnodeError | None) -> None:
         self._requests -= 1
         self._sent -= len(batch)
         if not isinstance(found, (list, tuple)) or len(found) != len(batch):
-            found = [AGAIN] * len(batch)  # a renewal may be tried again, whatever became of it
+            found = [AGAIN] * len(batch)  # retrying is safe whatever the outcome was
         back: list[_Renewal] = []
         for renewal, item in zip(batch, found, strict=True):
             if item is AGAIN:
@@ -232,7 +232,7 @@ class Renewals:
                 self._finish(renewal, None, NoLeader(STOPPING))
             return
         self._waiting.extendleft(reversed(back))
-        if back:  # soon they are under way again, and no sweep would ever find them
+        if back:  # they are about to be resent, so no sweep would ever find them in the queue
             self._fail_late(self._node.scheduler.time())
         if self._waiting and error is None:
             self._node.wake()
@@ -242,11 +242,11 @@ class Renewals:
     ) -> None:
         try:
             renewal.done(session, error)
-        except Exception as failure:  # noqa: BLE001  # reported, and nobody else may suffer
+        except Exception as failure:  # noqa: BLE001  # reported; must not affect other renewals
             self._node.trace("completion_failed", {"error": repr(failure)})
 
     def sweep(self, now: float) -> None:
-        """Now and then: fail what has waited for too long."""
+        """Fail the renewals whose deadline has passed. Called periodically."""
         while self._confirmed and self._confirmed[0].deadline <= now:
             behind = Timeout("the leader could not catch up in time", took_effect="no")
             self._confirmed.popleft().done(None, behind)
@@ -258,12 +258,12 @@ class Renewals:
             self._waiting = deque(r for r in self._waiting if r.deadline > now)
         error: KvnodeError = NoLeader(_NO_LEADER)
         if self._node.raft.leader_id is not None:
-            error = Timeout("the leader did not answer in time", took_effect="no")
+            error = Timeout("the leader did not respond in time", took_effect="no")
         for renewal in late:
             self._finish(renewal, None, error)
 
     def fail_all(self) -> None:
-        """The node stops: nobody may be left waiting."""
+        """Fail all waiting renewals because the node is stopping."""
         while self._confirmed:
             self._confirmed.popleft().done(None, NoLeader(STOPPING))
         waiting, self._waiting = self._waiting, deque()
@@ -272,7 +272,7 @@ class Renewals:
 
 
 def _portable(found: list[Any] | None) -> list[Any] | None:
-    """For the way to another node: a session that names more checks than an array may have goes as bytes."""
+    """Prepare results for a peer: a session with more checks than an array allows is sent as bytes."""
     return found and [
         msgpack.packb(session)
         if isinstance(session, Session)
@@ -283,17 +283,17 @@ def _portable(found: list[Any] | None) -> list[Any] | None:
 
 
 def _size(session: Session) -> int:
-    """Bytes of a session in an answer, roughly."""
+    """Estimate the encoded size of a session in bytes."""
     texts: Sequence[str] = (session.name, session.node, session.ttl, *session.node_checks)
     total = 200 + sum(map(len, texts))
     return total + sum(len(name) + len(space) for name, space in session.service_checks)
 
 
 def _parse(value: Any) -> Session | None:
-    """A session that came over the wire; None: there is none.
+    """Decode a session from the leader's response. None means that the session does not exist.
 
     Raises:
-        RemoteProtocolError: It is neither.
+        RemoteProtocolError: The value is neither a session nor None.
     """
     if value is None or isinstance(value, Session):
         return value
@@ -308,7 +308,7 @@ def _parse(value: Any) -> Session | None:
         )
         check_command(SessionCreate(*session[:9]))
     except (TypeError, ValueError, BadRequest, msgpack.UnpackException) as error:
-        raise RemoteProtocolError(f"the leader's answer is no session: {error}") from error
+        raise RemoteProtocolError(f"the leader returned an invalid session: {error}") from error
     if type(session.create_index) is not int or type(session.modify_index) is not int:
-        raise RemoteProtocolError("the leader's answer is no session: its indexes are none")
+        raise RemoteProtocolError("the leader returned a session with invalid indexes")
     return session

@@ -1,8 +1,8 @@
-"""When sessions end (RC-61).
+"""Decides when sessions expire (RC-61).
 
-A session ends when twice its TTL has passed without a renewal: never before its TTL, since one factor is
-the client's and the other is for whatever goes wrong on the way. The end is a log entry; what is decided here
-is only when to propose it.
+A session expires after twice its TTL without a renewal. The first TTL is promised to the client, and
+the second is a margin for delays. The expiry itself is a log entry; this module only decides when to
+propose it.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from kvnode.store.encoding.records import Session
 from kvnode.store.store import Store
 
 NODE_CHECK: Final = "serfHealth"
-"""The check of a session that ties it to its node's membership."""
+"""The check that ties a session to its node."""
 FACTOR: Final = 2
 RETRY_S: Final = 1.0
-"""Pause before the end of a session is proposed again."""
+"""The delay before a failed expiry is proposed again."""
 WALK_AT_ONCE: Final = 200
 ENDS_AT_ONCE: Final = 200
-"""Sessions looked at, and ended, in one tick."""
+"""With ``WALK_AT_ONCE``, the maximum number of sessions expired and scanned per tick."""
 
 
 class SessionTimers:
-    """The deadlines of all sessions that can end by themselves. Empty while this node does not lead."""
+    """The deadlines of all sessions that can expire. Empty unless this node is the leader."""
 
     def __init__(
         self,
@@ -35,13 +35,13 @@ class SessionTimers:
         end: Callable[[str], None],
         is_member: Callable[[str], bool],
     ) -> None:
-        """Nothing is counted before ``begin``.
+        """Create the timers, which are idle until ``begin``.
 
         Args:
-            store: Where the sessions are.
-            clock: What their time is counted by.
-            end: Proposes the end of a session; ``failed`` is called when that came to nothing.
-            is_member: Whether there is a member of this name.
+            store: The store that holds the sessions.
+            clock: The leader's clock.
+            end: Proposes a session's expiry. The owner calls ``failed`` if the proposal fails.
+            is_member: Whether a node with this name still exists.
         """
         self._store = store
         self._clock = clock
@@ -49,41 +49,41 @@ class SessionTimers:
         self._is_member = is_member
         self._deadlines = Deadlines[str]()
         self._walked: str | None = None
-        """Up to which id the store's sessions were looked at; None: all were."""
+        """The last session ID that the scan has visited, or None once the scan is complete."""
 
     def begin(self) -> None:
-        """Give every session its time in full."""
+        """Restart the TTL of every session."""
         self._deadlines.clear()
         self._walked = ""
 
     def stop(self) -> None:
-        """Forget all deadlines."""
+        """Clear all deadlines."""
         self._deadlines.clear()
         self._walked = None
 
     def members_changed(self) -> None:
-        """Look at all sessions again: a node that one belongs to may be gone."""
+        """Rescan all sessions, because the node of some may be gone."""
         self._walked = ""
 
     def created(self, session: Session) -> None:
-        """The store has a session that may not be known here yet."""
+        """Start the timer of a session in the store, unless it is already running."""
         self._clock.advance()
         due = self._due(session)
         if due is not None and session.session_id not in self._deadlines:
             self._deadlines.set(session.session_id, due)
 
     def ended(self, session_id: str) -> None:
-        """The store has it no more."""
+        """Remove the timer of a session that the store has deleted."""
         self._deadlines.drop(session_id)
 
     def failed(self, session_id: str) -> None:
-        """The end that was proposed did not come about: propose it again."""
+        """Schedule a retry for a session whose proposed expiry failed."""
         self._deadlines.retry(session_id, self._clock.now + RETRY_S)
 
     def renew(self, session_id: str) -> Session | None:
-        """Give a session its whole time again. None: there is none, or its end is under way.
+        """Restart a session's TTL. Return None if it does not exist or its expiry has been proposed.
 
-        Only after a majority has confirmed that this node leads.
+        For a client's renewal, call this only after a quorum has confirmed this leader.
         """
         session = self._store.session(session_id)
         if session is None or self._deadlines.is_taken(session_id):
@@ -95,14 +95,14 @@ class SessionTimers:
         return session
 
     def run(self) -> None:
-        """Propose the ends that are due."""
+        """Propose the expiries that are due."""
         if self._walked is not None:
             self._walk(self._walked)
         for session_id in self._deadlines.take_due(self._clock.now, ENDS_AT_ONCE):
             self._end(session_id)
 
     def _due(self, session: Session) -> float | None:
-        """Return when a session that is alive now has to end; None: it does not have to."""
+        """Return the deadline of a session that is renewed now, or None if it never expires."""
         if self._is_orphan(session):
             return self._clock.now
         return self._clock.now + FACTOR * session.ttl_ns / 1e9 if session.ttl_ns else None

@@ -1,7 +1,7 @@
-"""The life of sessions on one node: when they end, and which of them belong to a node that is gone.
+"""Connects session timers and lock-delays to the store and the membership.
 
-Creating and destroying a session are commands like all others. What a leader adds is time: it ends a session
-that nobody renews, or whose node has left the cluster and the catalog.
+Sessions are created and destroyed by ordinary commands. In addition, the leader expires a session that
+is not renewed, or whose node has left both the cluster and the catalog.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from kvnode.store.commands.sessions import ReapLockDelays, SessionDestroy
 from kvnode.store.encoding.records import Session
 
 REAP_AT_MOST: Final = 1000
-"""Lock-delays forgotten by one entry, so that applying it stays short."""
+"""Maximum number of lock-delays removed per entry, so that the entry is quick to apply."""
 FOREIGN_S: Final = 60.0
-"""After everything was replaced: for how long a session may belong to a node that is no member."""
+"""How long sessions of unknown nodes survive after the store has been replaced."""
 
 
 class Sessions:
-    """One node's part in the life of sessions."""
+    """One node's session timers and lock-delays."""
 
     def __init__(self, node: Node, clock: LeaderClock, propose: Propose) -> None:
-        """Note when sessions end from now on."""
+        """Lock-delays are tracked from now on; the timers are idle until ``begin``."""
         self._node = node
         self._clock = clock
         self._propose = propose
@@ -33,10 +33,10 @@ class Sessions:
         self.delays = LockDelays(node.store, node.scheduler.time)
         self._foreign_until = 0.0
         self._names: frozenset[str] = frozenset()
-        """Of the members."""
+        """The names of the committed members."""
 
     def changed(self, index: int, session_id: str, session: Session | None) -> None:
-        """The store applied the beginning or the end of a session, or was replaced (no id)."""
+        """Handle a created or destroyed (None) session. An empty ID means that the store was replaced."""
         if not session_id:
             self.delays.restart()
             self._state_replaced()
@@ -47,10 +47,11 @@ class Sessions:
             self.timers.created(session)
 
     def _state_replaced(self) -> None:
-        """All sessions may be others: they get their time in full.
+        """Restart all timers, because any session may have changed.
 
-        An archive of another cluster brings sessions of nodes that are no members here. They are left alone
-        for as long as Consul would take to notice, so that whoever restores can look at what there is.
+        An archive from another cluster contains sessions of nodes that are not members here. They
+        survive for as long as Consul would take to notice, so that the operator can inspect the
+        restored state.
         """
         scheduler = self._node.scheduler
         self._foreign_until = scheduler.time() + FOREIGN_S
@@ -63,27 +64,27 @@ class Sessions:
             self.timers.members_changed()
 
     def begin(self) -> None:
-        """This node leads from now on."""
+        """Start the timers, because this node has become the leader."""
         self._learn_names()
         self.timers.begin()
 
     def stop(self) -> None:
-        """This node does not lead."""
+        """Stop the timers, because this node is no longer the leader."""
         self.timers.stop()
 
     def run(self) -> None:
-        """Propose to end the sessions that are due."""
+        """Propose the expiries that are due."""
         self.timers.run()
 
     def members_changed(self) -> None:
-        """A membership was committed: a node that sessions belong to may be gone."""
+        """Rescan the sessions after a membership was committed, because the node of some may be gone."""
         if self._clock.term is not None:
             self._learn_names()
             self.timers.members_changed()
 
     def _learn_names(self) -> None:
         log = self._node.raft.log
-        # A removal that is not committed may still be rolled back.
+        # Use the committed membership, because an uncommitted removal may still be rolled back.
         membership = log.membership_at(log.commit_index)
         self._names = frozenset(member.name for member in membership.members)
 
@@ -99,14 +100,14 @@ class Sessions:
         node = self._node
         node.trace("session_expired", {"term": node.raft.term, "session": session_id})
 
-        def done(carried_out: bool) -> None:
-            if not carried_out:
+        def done(succeeded: bool) -> None:
+            if not succeeded:
                 self.timers.failed(session_id)
 
         self._propose(SessionDestroy(session_id), self._clock.in_this_term(done))
 
     def reap(self) -> None:
-        """About once a second: propose to forget lock-delays that are over, if this node leads."""
+        """On the leader, propose the removal of elapsed lock-delays. Called about once a second."""
         if not self._node.is_leader:
             return
         bound = self._node.store.delays_bound(self.delays.over_upto(), REAP_AT_MOST)

@@ -1,11 +1,11 @@
-"""Requests: how they come in, where they wait, and the one hop to the leader.
+"""The path of a request: admission, queueing, and forwarding to the leader.
 
-- ``intake``: takes writes and reads in. ``dispatcher``: hands them on each turn: to the Raft core, or to the
-  leader.
-- ``pending``: all requests that have no answer yet, wherever they are; bounded together.
-- ``forwarding``: both ends of the hop from a follower to the leader.
-- ``service``: what peers may ask of this node, and who may ask for it; the parts answer.
+- ``intake`` accepts reads and writes. ``pending`` tracks them until they complete, under a common limit.
+- ``dispatcher`` passes them to the Raft core, or to ``forwarding`` if another node is the leader.
+- ``large_deletions`` and ``precomputer`` compute large deletes in advance, so that other writes continue.
+- ``service`` authorizes the requests of peers and routes them to components.
 
-What always holds: each request is answered once, and an error says whether it may have taken effect (RC-58).
-A request is forwarded once (RC-59), and tried again inside only when it was certainly not appended.
+Each request completes exactly once, and an error states whether it may have taken effect (RC-58). A
+request is forwarded at most one hop (RC-59). A write is retried internally only if it was definitely
+not appended or has an idempotency key.
 """

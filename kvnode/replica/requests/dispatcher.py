@@ -1,5 +1,6 @@
-"""Each turn hands on what waits: to the core if this node leads, else to the leader. What the core says of
-reads comes back here.
+"""Passes queued requests to the Raft core on the leader, or to the forwarder on other nodes.
+
+Also handles the core's confirmation or rejection of reads.
 """
 
 from __future__ import annotations
@@ -40,45 +41,46 @@ _CHECKED: Final = (
     | {Register}
     | MAY_BE_NEW
 )
-"""Commands that may lock keys, change many rows or grow the catalog, or that a member may be too old for."""
+"""Commands that may lock keys, change many rows, grow the catalog or require a higher feature level."""
 _REPORTS: Final = frozenset({UpdateCheck, Register, Txn, Idempotent})
-"""Commands that may restart the clock of a check."""
+"""Commands that may restart the TTL of a health check."""
 STRAGGLER_RATIO: Final = 4
-"""At least so many times as many writes are under way as there are stragglers."""
+"""Queued writes are stragglers if at least this many times as many writes are in flight."""
 WAITED_FOR_MAX: Final = 256
-"""Nobody waits for more writes than these."""
+"""Stragglers do not wait if more than this many writes are in flight."""
 _FEW: Final = 3
-"""So many requests do not wait for others."""
-_GATHERING_TURNS_MAX: Final = 4
+"""Up to this many requests are dispatched without waiting for more."""
+_GATHERING_CYCLES_MAX: Final = 4
 _READS_AT_ONCE: Final = 8
-"""Between two looks at the clock."""
+"""The number of reads served between checks of the time budget."""
 
 
 class _Arrivals:
-    """Whether more requests are just coming in: then one batch takes them all.
+    """Delays a batch while more requests keep arriving.
 
-    A batch costs about as much for one request as for twenty, and many clients send at about the same time.
-    So it waits while each turn of the loop brings more, which is a matter of microseconds.
+    A batch of twenty requests costs about as much as a batch of one, and many clients send at about the
+    same time. The batch therefore waits as long as each event-loop iteration adds requests, which takes
+    microseconds.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._seen = 0
-        self._turns = 0
+        self._cycles = 0
 
-    def go_on(self, waiting: int) -> bool:
-        """Whether to look again in the next turn, which is then due, at ``waiting`` requests or more."""
-        if waiting > max(self._seen, _FEW) and self._turns < _GATHERING_TURNS_MAX:
+    def should_wait(self, waiting: int) -> bool:
+        """Whether to delay the ``waiting`` requests. If so, another cycle has been scheduled."""
+        if waiting > max(self._seen, _FEW) and self._cycles < _GATHERING_CYCLES_MAX:
             self._seen = waiting
-            self._turns += 1
+            self._cycles += 1
             self._node.wake()
             return True
-        self._seen = self._turns = 0
+        self._seen = self._cycles = 0
         return False
 
 
 class Dispatcher:
-    """Empties the queues of the pending requests."""
+    """Drains the queues of pending requests."""
 
     def __init__(
         self,
@@ -92,17 +94,17 @@ class Dispatcher:
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
     ) -> None:
-        """Start with nothing under way.
+        """Create a dispatcher.
 
         Args:
-            node: Whose core gets the requests.
-            pending: Where they wait.
-            forwarder: Takes them to the leader.
-            deletions: Keeps those of large trees for a while.
-            refusal: Says why a command that ``MAY_BE_NEW`` may not be proposed.
-            judge_lock: Returns what to propose for a command that may lock keys, or what to answer instead.
-            is_overloaded: Whether so much waits to be applied that no more may be proposed.
-            has_lease: Whether this leader may answer at this moment without asking the others.
+            node: The node whose core receives the requests.
+            pending: The request queues.
+            forwarder: Sends requests to the leader.
+            deletions: Defers large deletes while they are precomputed.
+            refusal: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
+            judge_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
+            is_overloaded: Whether the apply backlog is too large for further proposals.
+            has_lease: Whether this leader currently holds a read lease.
         """
         self._node = node
         self._pending = pending
@@ -113,16 +115,16 @@ class Dispatcher:
         self._is_overloaded = is_overloaded
         self._has_lease = has_lease
         self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
-        """Told at which index a report on a check was appended."""
+        """Called with each appended command that may update a health check, and its log index."""
         self._growth = GrowthGuard(node.store)
         self._writes = _Arrivals(node)
         self._reads = _Arrivals(node)
         self._answers = Backlog(node.settings.reads_turn_s, node.scheduler)
         self._long: list[tuple[int, int]] = []
-        """Where long writes were appended that may not be applied yet, and their weights."""
+        """The log index and weight of each long write that may still be unapplied."""
 
     def flush(self) -> None:
-        """Hand on everything that waits."""
+        """Propose, confirm or forward the queued requests."""
         node, pending = self._node, self._pending
         deletions = self._deletions
         if not pending.has_queued and not deletions.count:
@@ -131,9 +133,9 @@ class Dispatcher:
         if node.is_leader and not raft.is_transferring:
             if deletions.count:
                 self._propose_deletion()
-            if not self._are_stragglers and not self._writes.go_on(len(pending.writes)):
-                self._propose(pending.take_writes(self._room_for_long()))
-            if self._can_read and not self._reads.go_on(len(pending.reads)):
+            if not self._are_stragglers and not self._writes.should_wait(len(pending.writes)):
+                self._propose(pending.take_writes(self._capacity_for_long_writes()))
+            if self._can_read and not self._reads.should_wait(len(pending.reads)):
                 self._confirm(pending.take_reads(IN_CORE))
             return
         if deletions.count:
@@ -141,24 +143,26 @@ class Dispatcher:
         leader = raft.leader_id if not node.is_leader else None
         pending.fail_local_only(lambda: NotLeader(leader))
         if leader is not None and node.transport.connected().get(leader):
-            # Soon it is under way, where no deadline counts: what is late must not be sent again and again.
+            # Expire overdue requests first. No deadline applies to a write in flight, so it could
+            # otherwise be resent indefinitely.
             pending.sweep(node.scheduler.time(), raft.log.commit_index, has_leader=True)
             self._forwarder.flush(leader)
 
     def propose_stragglers(self) -> None:
-        """At each tick, before any timer runs out: who waited for the next writes waits no longer.
+        """Propose the short writes that are waiting for a batch. Called on each tick, before timers
+        run.
 
-        What is under way may take seconds, on a slow disk or behind a long deletion. And no check may expire
-        whose report waits here.
+        The writes in flight may take seconds on a slow disk or behind a long delete. Also, a check must
+        not expire while its update is still queued here.
         """
         node = self._node
         if self._pending.writes and node.is_leader and not node.raft.is_transferring:
             if self._deletions.count:
-                self._propose_deletion()  # its place in the log may be next
+                self._propose_deletion()  # its reserved index may be next
             self._propose(self._pending.take_writes())
 
     def _confirm(self, reads: list[ReadRequest]) -> None:
-        """This node leads: let the reads see what is committed by now, by its lease or after a round."""
+        """On the leader, obtain a read index for each read, from the lease or from a read round."""
         raft = self._node.raft
         has_lease = self._has_lease()
         for read in reads:
@@ -171,32 +175,33 @@ class Dispatcher:
         try:
             due = self._deletions.take_due()
         except Overloaded:
-            return  # in a later turn
+            return  # retry in a later cycle
         self._propose(due)
 
     @property
     def can_go_on(self) -> bool:
-        """Whether a leader could take some of what waits."""
+        """Whether a leader could dispatch any of the queued requests now."""
         pending = self._pending
         writes = pending.writes and not self._are_stragglers
-        return bool(writes) or self._can_read or self._room_for_long() > 0
+        return bool(writes) or self._can_read or self._capacity_for_long_writes() > 0
 
     @property
     def _can_read(self) -> bool:
-        """Whether reads wait, and need not wait for the end of a round that others have begun.
+        """Whether there are queued reads that need not wait for the current read round to end.
 
-        The core would take them into the next round at once, and then be busy with a few while many come.
+        Under load they wait. Otherwise the core would start the next round with a few reads while many
+        more are arriving.
         """
         waiting, under_way = len(self._pending.reads), self._node.raft.read_load
         return bool(waiting) and (waiting + under_way <= _FEW or not under_way or self._has_lease())
 
     @property
     def _are_stragglers(self) -> bool:
-        """Whether the writes that wait are few beside those under way: then they go with the next ones, or
-        with the next tick.
+        """Whether the queued writes are so few, compared with those in flight, that they should wait.
 
-        Clients that are answered together come back together, but for a few. These would make every node
-        sync and answer once more, each time.
+        Clients that receive their responses together send their next writes together, except for a few.
+        A separate batch for these few would cost every node an extra sync and reply, so they join the
+        next batch or wait for the next tick.
         """
         late = len(self._pending.writes)
         if not late or self._pending.long_writes:
@@ -204,15 +209,15 @@ class Dispatcher:
         log = self._node.raft.log
         return late * STRAGGLER_RATIO <= log.last_index - log.applied_index <= WAITED_FOR_MAX
 
-    def _room_for_long(self) -> int:
-        """For how much of the long writes that wait there is room in the log, see ``weight_of``.
+    def _capacity_for_long_writes(self) -> int:
+        """Return the total weight of long writes that may be proposed now; see ``weight_of``.
 
-        Whatever is appended next is synced, sent and applied behind what is there already.
+        The limit exists because each new entry is synced, sent and applied after all earlier ones.
         """
         if not self._pending.long_writes:
             return 0
         log = self._node.raft.log
-        # Another leader may have cut some off.
+        # Another leader may have truncated some of them.
         self._long = [each for each in self._long if log.applied_index < each[0] <= log.last_index]
         return self._node.settings.unapplied_bytes_max - sum(weight for _, weight in self._long)
 
@@ -221,9 +226,11 @@ class Dispatcher:
         if not batch:
             return
         if self._is_overloaded():
-            # What is committed waits in memory until it can be applied: there must not be more and more.
+            # Committed entries stay in memory until they are applied, so the backlog must be limited.
             for request in batch:
-                pending.finish(request, None, Overloaded("too much is waiting to be applied"))
+                pending.finish(
+                    request, None, Overloaded("too many writes are waiting to be applied")
+                )
             return
         data = [request.data for request in batch]
         if any(type(request.command) in _CHECKED for request in batch):
@@ -232,8 +239,9 @@ class Dispatcher:
                 return
         try:
             if node.journal.pending() >= JOURNAL_CALLS_MAX // 2:
-                # As good as a disk that hangs: clients give up, and others come in their place.
-                raise Overloaded("the disk does not keep up")  # noqa: TRY301
+                # The disk is effectively hung. Clients time out and new ones replace them, so the queue
+                # would keep growing.
+                raise Overloaded("the disk cannot keep up")  # noqa: TRY301
             last = node.raft.propose(data)
         except Overloaded as error:
             for request in batch:
@@ -243,7 +251,7 @@ class Dispatcher:
         first = last.index - len(batch) + 1
         for index, request in zip(range(last.index, 0, -1), reversed(batch), strict=False):
             if not pending.is_long(request):
-                break  # they come last
+                break  # long writes are at the end of the batch
             self._long.append((index, weight_of(request)))
         for offset, request in enumerate(batch):
             pending.set_deadline(request, deadline)
@@ -290,10 +298,10 @@ class Dispatcher:
         return kept, data
 
     def propose_now(self, command: Command, done: Done[Result]) -> None:
-        """Append a command of the leader's own at once, before everything that waits.
+        """Append a command from the leader's timers immediately, ahead of all queued writes.
 
-        What this leader's clock decided stands in the log right behind what the decision knew of: were it
-        to wait in the queue, it would come behind a report that had come in time.
+        An expiry must directly follow the entries on which it was based. If it were queued, it could be
+        appended after a check update that arrived in time, and overwrite it.
         """
         node, pending = self._node, self._pending
         deadline = node.scheduler.time() + node.settings.request_timeout_s
@@ -315,24 +323,28 @@ class Dispatcher:
         pending.proposed(position.index, position.term, request)
         node.wake()
 
-    # -- reads that were given to the core ----------------------------------------------------------
+    # -- reads that were passed to the core ---------------------------------------------------------
 
     def reads_confirmed(self, index: Index, reads: list[object]) -> None:
-        """A majority has confirmed that this node leads: the reads may see the store as of ``index``."""
+        """Handle reads for which a quorum has confirmed this leader. They wait until ``index`` is
+        applied.
+        """
         own: list[ReadRequest] = []
         for read in reads:
             assert isinstance(read, ReadRequest)
             if read.local_only:
                 self._pending.finish(read, index)
-                # The round may not have gone to who asks, and it waits until it knows this commit index.
+                # The requesting peer waits for this commit index, but the round may have skipped it.
                 self._node.raft.spread_commit()
             else:
                 own.append(read)
         self._pending.await_store(index, own)
 
     def reads_failed(self, reads: list[object]) -> None:
-        """This node does not lead any more: ask the next leader, until the deadline. A peer asks it by itself
-        (RC-32, RC-59).
+        """Handle reads that the core could not confirm because this node lost leadership.
+
+        Local reads are retried with the next leader until their deadline. Forwarded reads fail, and the
+        peer retries them (RC-32, RC-59).
         """
         own: list[ReadRequest] = []
         for read in reads:
@@ -345,12 +357,12 @@ class Dispatcher:
         self._node.wake()
 
     def answer_reads(self) -> None:
-        """Answer the reads for which the store has caught up."""
+        """Complete the reads whose read index has been applied."""
         reads = self._pending.take_readable(Index(self._node.store.applied_index))
         if reads:
-            self._answers.begin(self._answering(reads))
+            self._answers.begin(self._completing_reads(reads))
 
-    def _answering(self, reads: list[ReadRequest]) -> Steps[None]:
+    def _completing_reads(self, reads: list[ReadRequest]) -> Steps[None]:
         for number, read in enumerate(reads):
             if number and not number % _READS_AT_ONCE:
                 yield

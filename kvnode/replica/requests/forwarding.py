@@ -1,9 +1,9 @@
-"""The one hop from a follower to the leader, both ends (RC-33, RC-58, RC-59).
+"""Both ends of request forwarding from a follower to the leader (RC-33, RC-58, RC-59).
 
-Writes that gathered in a turn travel in one request, and so does the question for a read index. An
-answer "certainly not appended" puts a write back into the queue until its deadline; anything else is
-final. Reads are always safe to ask again, and are when the leader changes. So are writes with an idempotency
-key: the log executes them once.
+The writes of one cycle travel in one peer request, and its reads share one read-index request. A write
+that the leader definitely did not append for lack of leadership is requeued until its deadline; any
+other response is final. Reads are always safe to retry, and are retried when the leader changes. So are
+writes with an idempotency key, because the state machine executes them only once.
 """
 
 from __future__ import annotations
@@ -53,15 +53,16 @@ from kvnode.wire_limits import UNSENT_BYTES_MAX
 
 WRITE_REQUESTS_MAX = 32
 LONG_REQUESTS_MAX = 2
-"""Of these, how many may carry long writes: short ones that come later wait behind them on the connection."""
+"""Maximum number of in-flight requests with long writes, which delay later ones on the connection."""
 READ_REQUESTS_MAX = 2
-"""Requests under way to the leader; what comes meanwhile gathers into the next one."""
+"""Maximum number of in-flight read-index requests. Further reads are batched into the next one."""
 WRITES_PER_REQUEST_MAX = 1024
 REMEMBERED_MIN = 50_000
-"""Idempotency keys that the cluster has to remember before a write is sent again unasked: more than it writes
-in the time that a request has."""
+"""A write is retried automatically only if the cluster retains at least this many idempotency keys,
+which is more than it can write before a request times out.
+"""
 REMEMBERED_S_MIN = 60.0
-"""The same for how long it remembers them."""
+"""A write is retried automatically only if idempotency keys are retained for at least this long."""
 
 _CODES: dict[str, type[NotNow]] = {
     "not_leader": NotLeader,
@@ -71,12 +72,13 @@ _CODES: dict[str, type[NotNow]] = {
     "timeout": Timeout,
 }
 _REFUSED: dict[str, type[BadRequest]] = {"level_too_low": LevelTooLow, "refused": BadRequest}
-"""Codes of writes that the leader would not take again either."""
+"""Error codes for writes that the leader would reject again if they were retried."""
 
 
 class _Window:
-    """What is under way to one leader. The next leader gets a window of its own: an old one that does
-    not answer must not hold its place.
+    """The requests in flight to one leader.
+
+    Each leader gets a new window, so that an unresponsive former leader cannot use up its successor's.
     """
 
     __slots__ = ("batches", "leader", "long_writes", "reads", "weight", "writes")
@@ -86,18 +88,18 @@ class _Window:
         self.writes = 0
         self.long_writes = 0
         self.weight = 0
-        """Bytes that these writes and their answers may need."""
+        """The maximum size in bytes of these writes and their responses."""
         self.reads: list[list[ReadRequest]] = []
         self.batches: list[list[WriteRequest]] = []
 
     @property
     def is_open(self) -> bool:
-        """Whether one more request of writes may be sent."""
+        """Whether another batch of writes may be sent."""
         return self.writes < WRITE_REQUESTS_MAX and self.weight < UNSENT_BYTES_MAX
 
 
 class Forwarder:
-    """A follower's side: carries the waiting requests to the leader."""
+    """The follower's end: sends queued requests to the leader and completes them."""
 
     def __init__(
         self,
@@ -109,13 +111,14 @@ class Forwarder:
         is_large_deletion: Callable[[WriteRequest], bool] = lambda _request: False,
         in_turns: Callable[[Steps[None]], None] = finish,
     ) -> None:
-        """Work on the queues of ``pending``.
+        """Create a forwarder for the queues of ``pending``.
 
-        ``refusal`` says why a command that ``MAY_BE_NEW`` may not be sent to a leader, and
-        ``is_large_deletion`` what a leader may keep for a while. ``in_turns`` reads its results.
-        ``on_progress`` is called when the window opened. Requests that were put back wait for the next
-        turn that something else causes, at the latest the next tick: a leader that refuses at once
-        must not be asked in a hot loop.
+        ``refusal`` returns an error if a ``MAY_BE_NEW`` command is too new for a leader.
+        ``is_large_deletion`` identifies writes that the leader may defer. ``in_turns`` runs the sliced
+        decoding of results. ``on_progress`` is called when the window has capacity again.
+
+        Requeued requests do not trigger ``on_progress``. They wait for the next cycle, at most one
+        tick, so that a leader that rejects them immediately is not called in a busy loop.
         """
         self._settings = settings
         self._pending = pending
@@ -127,8 +130,10 @@ class Forwarder:
         self._in_turns = in_turns
 
     def follow(self, leader: NodeId | None) -> None:
-        """Who leads now. Reads that an earlier leader still has are asked again (RC-33), and so are the
-        writes that may be: its host may be gone, and nobody would say so for long.
+        """Switch to a new leader, and requeue the reads (RC-33) and retryable writes sent to the old
+        one.
+
+        The old leader's host may be gone, and the transport could take a long time to report that.
         """
         former = self._window
         if former.leader == leader:
@@ -139,10 +144,10 @@ class Forwarder:
             self._pending.put_back(reads)
         writes, former.batches = former.batches, []
         for batch in reversed(writes):
-            self._send_again([request for request in batch if self._is_repeatable(request)])
+            self._send_again([request for request in batch if self._is_retryable(request)])
 
-    def _is_repeatable(self, request: WriteRequest) -> bool:
-        """Whether a write may be sent again although it may have been executed (RC-58)."""
+    def _is_retryable(self, request: WriteRequest) -> bool:
+        """Whether a write may be retried even if it has already been executed (RC-58)."""
         command = without_permit(request.command)
         return (
             isinstance(command, Idempotent)
@@ -156,7 +161,7 @@ class Forwarder:
         self._pending.put_back(requests)
 
     def flush(self, leader: NodeId) -> None:
-        """Send what waits to the leader, as far as the window allows."""
+        """Send queued requests to the leader, as far as the window allows."""
         self.follow(leader)
         pending, window = self._pending, self._window
         while pending.writes and window.is_open:
@@ -167,11 +172,11 @@ class Forwarder:
             self._send_reads(window, leader, pending.take_reads(SENT))
 
     def _take_batch(self, leader: NodeId, queue: deque[WriteRequest]) -> list[WriteRequest]:
-        """Take the writes that travel together, and send the large deletions among them."""
+        """Take the next batch of writes from ``queue``. Large deletes are sent separately instead."""
         batch: list[WriteRequest] = []
         for request in self._take_writes(leader, queue):
             if request.travels_alone or self._is_large_deletion(request):
-                # Nobody shall wait with it: it travels alone, and takes no place from others.
+                # Use a separate request and window, so that it delays no other write.
                 wait_s = self._settings.deletion_wait_s
                 self._send_writes(_Window(leader), leader, [request], wait_s=wait_s)
             else:
@@ -214,36 +219,38 @@ class Forwarder:
         window.weight += weight
         window.batches.append(batch)
 
-        def answered(answers: Any, error: KvnodeError | None) -> None:
+        def on_response(responses: Any, error: KvnodeError | None) -> None:
             window.writes -= 1
             window.long_writes -= long
             window.weight -= weight
-            if error is None and not _is_answer_list(answers, len(batch)):
-                error = RemoteProtocolError("the leader's answer has the wrong form")
-            pairs = list(zip(batch, answers if error is None else repeat(None), strict=False))
+            if error is None and not _is_response_list(responses, len(batch)):
+                error = RemoteProtocolError("the leader's response is malformed")
+            pairs = list(zip(batch, responses if error is None else repeat(None), strict=False))
             if batch in window.batches:
                 window.batches.remove(batch)
-            else:  # the next leader is asked for some of them: of those only a result counts
+            else:  # the retryable writes went to the next leader, so accept only successes for them
                 pairs = [
-                    (request, answer)
-                    for request, answer in pairs
-                    if (answer and answer[0] == "ok") or not self._is_repeatable(request)
+                    (request, response)
+                    for request, response in pairs
+                    if (response and response[0] == "ok") or not self._is_retryable(request)
                 ]
             if error is not None:
                 back = self._batch_failed([request for request, _ in pairs], error)
             else:
-                back = [request for request, answer in pairs if not self._settle(request, answer)]
+                back = [
+                    request for request, response in pairs if not self._settle(request, response)
+                ]
             self._pending.put_back(back)
             if not back:
                 self._on_progress()
 
         payload = [request.data for request in batch]
         timeout = self._settings.request_timeout_s + wait_s
-        self._transport.request(leader, "write", payload, timeout, answered)
+        self._transport.request(leader, "write", payload, timeout, on_response)
 
-    def _settle(self, request: WriteRequest, answer: Any) -> bool:
-        """Answer one write. False: it was certainly not appended, and waits for a leader again."""
-        code, *rest = answer
+    def _settle(self, request: WriteRequest, response: Any) -> bool:
+        """Complete one write. Return False if it should be requeued instead."""
+        code, *rest = response
         if code == "ok":
             self._in_turns(self._finishing(request, rest[0]))
             return True
@@ -258,7 +265,7 @@ class Forwarder:
         if kind is NotLeader:
             kind = LeadershipLost
         effect = "no" if took_effect == "no" else "unknown"
-        if effect == "unknown" and self._is_repeatable(request):
+        if effect == "unknown" and self._is_retryable(request):
             request.is_unsure = True
             return False
         self._pending.finish(request, None, kind(text, took_effect=effect))  # type: ignore[arg-type]
@@ -268,20 +275,20 @@ class Forwarder:
         try:
             self._pending.finish(request, (yield from decoding_result(encoded)))
         except RemoteProtocolError as error:
-            unknown = Timeout(f"the leader's answer is unreadable: {error}")
+            unknown = Timeout(f"the leader's response cannot be decoded: {error}")
             self._pending.finish(request, None, unknown)
 
     def _batch_failed(
         self, batch: Sequence[WriteRequest], error: KvnodeError
     ) -> Sequence[WriteRequest]:
-        """The batch as a whole has no answer. Returns the writes that may be tried again."""
+        """Handle a batch that received no valid response. Return the writes that may be retried."""
         if isinstance(error, NotNow) and error.took_effect == "no":
             return batch
-        text = f"the leader could not be heard; the outcome is unknown ({error})"
+        text = f"no response from the leader; the outcome is unknown ({error})"
         kind = PeerUnreachable if isinstance(error, PeerUnreachable) else Timeout
         back = []
         for request in batch:
-            if self._is_repeatable(request):
+            if self._is_retryable(request):
                 request.is_unsure = True
                 back.append(request)
             else:
@@ -291,9 +298,9 @@ class Forwarder:
     def _send_reads(self, window: _Window, leader: NodeId, reads: list[ReadRequest]) -> None:
         window.reads.append(reads)
 
-        def answered(index: Any, error: KvnodeError | None) -> None:
+        def on_response(index: Any, error: KvnodeError | None) -> None:
             if reads not in window.reads:
-                return  # Taken over by the next leader's window.
+                return  # The reads were requeued for the next leader.
             window.reads.remove(reads)
             if error is not None or type(index) is not int or index < 0:
                 self._pending.put_back(reads)
@@ -302,28 +309,28 @@ class Forwarder:
             self._on_progress()
 
         timeout = self._settings.read_index_timeout_s
-        self._transport.request(leader, "read_index", None, timeout, answered)
+        self._transport.request(leader, "read_index", None, timeout, on_response)
 
 
 def _weight(request: WriteRequest) -> int:
-    """Return how many bytes a write may need on the way there, or on the way back."""
+    """Return the maximum size in bytes of a write plus its response."""
     command: object = without_permit(request.command)
     if type(command) is Idempotent:
         command = command.command
-    answer = 0
+    response = 0
     if type(command) is Txn:
-        answer = command.read_bytes_max + len(command.ops) * PAIR_OVERHEAD
+        response = command.read_bytes_max + len(command.ops) * PAIR_OVERHEAD
     elif type(command) is KvCopy:
-        answer = command.key_bytes_max  # a refusal names a key
-    return len(request.data) + answer
+        response = command.key_bytes_max  # a rejection includes a key
+    return len(request.data) + response
 
 
-def _is_answer_list(answers: Any, count: int) -> bool:
+def _is_response_list(responses: Any, count: int) -> bool:
     return (
-        isinstance(answers, (list, tuple))
-        and len(answers) == count
-        and all(isinstance(a, (list, tuple)) and len(a) in (2, 3) for a in answers)
-        and all(isinstance(a[0], str) and (len(a) == 3 or a[0] == "ok") for a in answers)
+        isinstance(responses, (list, tuple))
+        and len(responses) == count
+        and all(isinstance(a, (list, tuple)) and len(a) in (2, 3) for a in responses)
+        and all(isinstance(a[0], str) and (len(a) == 3 or a[0] == "ok") for a in responses)
     )
 
 
@@ -337,37 +344,37 @@ def serve_writes(
     payload: Any,
     done: Done[Any],
 ) -> None:
-    """Propose a follower's batch; answer when every write of it has an outcome.
+    """Propose a follower's batch, and respond once every write in it has an outcome.
 
-    They are many clients' writes: one that cannot be taken is refused alone.
+    The writes come from different clients, so an invalid one is rejected without affecting the others.
     """
     if not isinstance(payload, (list, tuple)) or not 0 < len(payload) <= WRITES_PER_REQUEST_MAX:
-        done(None, RemoteProtocolError("a forwarded batch has the wrong form"))
+        done(None, RemoteProtocolError("a forwarded batch is malformed"))
         return
     is_patient = sender.level >= LEVELS["write of a large deletion"]
-    answers: list[Any] = [None] * len(payload)
+    responses: list[Any] = [None] * len(payload)
     long: dict[int, Result] = {}
     missing = len(payload)
 
-    def answered(position: int, result: Result | None, error: KvnodeError | None) -> None:
+    def on_response(position: int, result: Result | None, error: KvnodeError | None) -> None:
         nonlocal missing
         if result is not None and is_long(result):
             long[position] = result
         else:
-            answers[position] = _answer(result, error)
+            responses[position] = _encode_response(result, error)
         missing -= 1
         if missing == 0:
-            done(_completing(answers, long) if long else answers, None)
+            done(_encoding_long_results(responses, long) if long else responses, None)
 
     for position, data in enumerate(payload):
         try:
             command = decode_foreign(data, command_bytes_max)
         except RemoteProtocolError as error:
-            answered(position, None, BadRequest(str(error)))
+            on_response(position, None, BadRequest(str(error)))
             continue
         intake.write(
             command,
-            partial(answered, position),
+            partial(on_response, position),
             data=data,
             local_only=True,
             is_patient=is_patient,
@@ -375,17 +382,17 @@ def serve_writes(
         )
 
 
-def _completing(answers: list[Any], long: dict[int, Result]) -> Steps[list[Any]]:
-    """Put the long results in their places, and let go of each."""
+def _encoding_long_results(responses: list[Any], long: dict[int, Result]) -> Steps[list[Any]]:
+    """Encode the long results into ``responses``, releasing each one afterwards."""
     for position in list(long):
-        answers[position] = ("ok", (yield from encoding_result(long.pop(position))))
-        yield  # to free it took a part of this turn, and so would sending
-    return answers
+        responses[position] = ("ok", (yield from encoding_result(long.pop(position))))
+        yield  # freeing them used part of the time budget, and so will sending
+    return responses
 
 
-def _answer(result: Result | None, error: KvnodeError | None) -> Sequence[Any]:
+def _encode_response(result: Result | None, error: KvnodeError | None) -> Sequence[Any]:
     if error is None:
-        assert result is not None, "a completion has a value or an error"
+        assert result is not None, "a callback receives a value or an error"
         return ("ok", encode_result(result))
     effect = error.took_effect if isinstance(error, NotNow) else "unknown"
     if isinstance(error, BadRequest):

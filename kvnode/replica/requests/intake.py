@@ -1,4 +1,4 @@
-"""Where requests come in: each is checked, and waits for the next turn (``dispatcher``)."""
+"""The entry point for requests: validates each one and queues it for the ``dispatcher``."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _STALE: Final = Consistency.STALE
 
 
 class Intake:
-    """Takes requests of this node's clients, parts and peers."""
+    """Accepts requests from this node's clients, components and peers."""
 
     def __init__(
         self,
@@ -40,9 +40,9 @@ class Intake:
         apply_soon: Callable[[], None],
         lease: LeaderLease,
     ) -> None:
-        """Put what comes in into the queues of ``pending``.
+        """Queue incoming requests in ``pending``.
 
-        ``apply_soon`` brings the store up to date with what is committed, in the next turn.
+        ``apply_soon`` makes the next cycle apply all committed entries.
         """
         self._node = node
         self._pending = pending
@@ -51,7 +51,7 @@ class Intake:
         self._lease = lease
         self._stale = Backlog(node.settings.reads_turn_s, node.scheduler)
         self.closing = False
-        """The node is about to stop: open requests are finished, new ones refused (RC-57)."""
+        """Set during shutdown: pending requests complete, but new ones are rejected (RC-57)."""
 
     def write(
         self,
@@ -66,20 +66,20 @@ class Intake:
         """Replicate one command; see ``ReplicaFacade.write``.
 
         Args:
-            command: What to do.
-            done: Gets the answer, never within this call.
-            data: The command as ``codec.encode`` returns it, if the caller has it.
-            local_only: Fail if this node does not lead; see ``WriteRequest``.
-            is_patient: See ``WriteRequest``.
-            has_company: See ``WriteRequest``.
+            command: The command.
+            done: Receives the result, never during this call.
+            data: The output of ``codec.encode(command)``, if the caller already has it.
+            local_only: Fail instead of forwarding if this node is not the leader.
+            is_patient: The caller allows extra time for a large delete.
+            has_company: The write is part of a forwarded batch with other writes.
         """
         node = self._node
         data = data or encode(command)
         error: KvnodeError | None = None
         if len(data) > node.settings.command_bytes_max:
-            # In the log it would stay where no other node could ever have it.
+            # The entry could never be replicated, so it would block the log.
             error = ValueTooLarge(
-                f"the write has {len(data)} bytes in all, and an entry of the log at most "
+                f"the encoded write is {len(data)} bytes; the limit for a log entry is "
                 f"{node.settings.command_bytes_max}"
             )
         elif node.write_refusal and (
@@ -106,15 +106,15 @@ class Intake:
         """Wait until the store may be read; see ``ReplicaFacade.read``."""
         node = self._node
         if consistency is _STALE:
-            self._apply_soon()  # its turn comes before the answer
-            node.scheduler.call_soon(self._stale.begin, _answering(done, self._stale_view()))
+            self._apply_soon()  # the cycle runs before the callback
+            node.scheduler.call_soon(self._stale.begin, _completing_read(done, self._stale_view()))
         else:
             deadline = node.scheduler.time() + node.patience_s
             by_lease = consistency is _DEFAULT
             self._admit(ReadRequest(done, deadline, by_lease=by_lease))
 
     def read_now(self, consistency: Consistency) -> ReadView | None:
-        """See ``ReplicaFacade.read_now``."""
+        """Return a view if the store can be read without waiting; see ``ReplicaFacade.read_now``."""
         node = self._node
         if consistency is _STALE:
             view = self._stale_view()
@@ -133,17 +133,17 @@ class Intake:
         return ReadView(node.raft.leader_id is not None, age_ms)
 
     def serve_read_index(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """A follower forwards reads: answer with the read index."""
+        """Respond to a follower's request for a read index."""
         self.confirm_leader(done)
 
     def confirm_leader(self, done: Done[Any]) -> None:
-        """Tell what is committed by now, once a majority has confirmed that this node leads."""
+        """Call ``done`` with the current commit index once a quorum has confirmed this leader."""
         node = self._node
         deadline = node.scheduler.time() + node.patience_s
         self._admit(ReadRequest(done, deadline, local_only=True))
 
     def serve_lead(self, sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """Another node asks whether this one leads: answered with the term, by the word of a majority."""
+        """Respond with the current term once a quorum has confirmed that this node is the leader."""
         self.serve_read_index(
             sender,
             None,
@@ -165,6 +165,6 @@ class Intake:
         self._node.scheduler.call_soon(request.done, None, error)
 
 
-def _answering(done: Done[ReadView], view: ReadView) -> Steps[None]:
-    yield  # until a turn has time for it
+def _completing_read(done: Done[ReadView], view: ReadView) -> Steps[None]:
+    yield  # wait for an iteration with time budget left
     done(view, None)

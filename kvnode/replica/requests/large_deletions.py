@@ -1,10 +1,13 @@
-"""Deletions of large trees, and ends of sessions and nodes with much on them, on their way into the log.
+"""Schedules large deletes on the leader, so that they can be precomputed before they reach the log.
 
-Such a deletion can be prepared while other entries are applied, by who knows at which index it will come
-(``kvnode.store.precompute``). So the leader chooses a place ahead of the log's end. Others' writes go on, and
-fill the log up to there; what is missing when every voter is ready is filled with empty entries. (One that
-is not would answer no read until it is.) Whatever goes wrong, the deletion is proposed as any other write. A
-transaction that deletes a large tree goes the same way, and so does a copy or a move of one.
+This covers deleting, copying or moving a large tree, also in a transaction, and removing a session or
+catalog node that owns many rows.
+
+A node can precompute such a command while it applies other entries, provided that it knows the
+command's log index (``kvnode.store.precompute``). The leader therefore reserves an index beyond the end
+of the log. Other writes continue and fill the gap. Once every voter is ready, the rest of the gap is
+filled with empty entries. The leader waits for the voters because one that is not ready could serve no
+read until it is. If anything goes wrong, the command is proposed like any other write.
 """
 
 from __future__ import annotations
@@ -28,26 +31,27 @@ from kvnode.store.precompute import parts_of
 
 AHEAD_MIN: Final = 64
 AHEAD_MAX: Final = 8192
-"""Entries between the log's end and the place that is chosen: half of what a node keeps at most."""
+"""Maximum distance from the end of the log to the reserved index: half of what a node accepts."""
 _S_PER_KEY: Final = 60e-6
-"""Twice what preparing a key takes on three nodes that share a machine."""
+"""Twice the time to precompute one key, measured with three nodes on one machine."""
 _RATE_MIN: Final = 100
-"""Entries a second that are allowed for, however quiet it was: others may begin to write at any moment. For a
-million keys these are 6,000 empty entries at the end, far less work than the deletion.
+"""The minimum write rate assumed, in entries per second, because an idle cluster may become busy at any
+moment. For a million keys this costs 6,000 empty entries, far less work than the delete.
 """
 FILLED_AT_ONCE: Final = 256
-"""Empty entries appended at a time, while there is more room than others' writes may take. These wait behind
-them, so the next ones come when they are applied."""
+"""Empty entries appended per step while the gap is large. Other writes queue behind them, so the next
+step waits until they have been applied.
+"""
 FILLED_PER_KEY: Final = 4
-"""With more empty entries for each key of a tree it costs less to delete it unprepared."""
+"""Above this many empty entries per deleted key, it is cheaper to skip the precomputation."""
 NEAR: Final = 16
-"""Entries that may come from elsewhere than the queue."""
+"""A margin for entries that bypass the write queue."""
 SLOWER_S: Final = 1.0
-"""Other voters are waited for as long as the leader took itself, and this much more."""
+"""The leader waits for other voters as long as its own precomputation took, plus this many seconds."""
 
 
 class LargeDeletions:
-    """Keeps them until it is their turn."""
+    """Queues large deletes, and releases each one when its reserved index is reached."""
 
     def __init__(
         self,
@@ -56,30 +60,30 @@ class LargeDeletions:
         preparer: Preparer,
         hello_of: Callable[[NodeId], Hello | None],
     ) -> None:
-        """Start with none; ``hello_of`` says how a peer has introduced itself."""
+        """``hello_of`` returns a peer's latest handshake, which gives its feature level."""
         self._node = node
         self._pending = pending
         self._preparer = preparer
         self._hello_of = hello_of
         self._waiting: deque[WriteRequest] = deque()
         self._at = Index(0)
-        """Place of the first one; 0: not chosen."""
+        """The index reserved for the first queued delete, or 0 if none is reserved yet."""
         self._last = Index(0)
-        """Where the one before it was appended. Another leader may have cut it off."""
+        """The index of the previous delete. Another leader may have truncated it."""
         self._until = 0.0
-        """When the first one is proposed at the latest."""
+        """The time by which the first queued delete is proposed, whether or not it is precomputed."""
         self._began = self._others_until = 0.0
-        """When preparing it began, and until when other voters are waited for."""
+        """When the precomputation started, and until when the leader waits for other voters."""
         self._preparing: set[NodeId] = set()
-        """Voters that were asked to prepare it, and have not answered."""
+        """The voters that were asked to precompute the delete and have not responded yet."""
         self._due: WriteRequest | None = None
         self._seen = (0.0, Index(0))
-        """When the log was looked at, and how long it was."""
+        """The time and the last log index of the previous measurement."""
         self._rate = 0.0
-        """Entries a second."""
+        """The growth of the log in entries per second."""
 
     def measure(self, now: float) -> None:
-        """Look how fast the log grows; called a few times a second."""
+        """Measure the growth rate of the log. Called a few times per second."""
         (since, former), last = self._seen, self._node.raft.log.last_index
         if now > since:
             self._rate = max(0, last - former) / (now - since)
@@ -87,21 +91,22 @@ class LargeDeletions:
 
     @property
     def count(self) -> int:
-        """How many wait."""
+        """The number of queued deletes."""
         return len(self._waiting)
 
     def keep(self, request: WriteRequest) -> bool:
-        """Keep a write that is about to be proposed, if it deletes much."""
-        # Not on a volume that is nearly full: see ``Preparer.resume``.
+        """Take over a write that is about to be proposed if it is a large delete. Return whether it was."""
+        # Nothing is precomputed on a nearly full volume; see ``Preparer.resume``.
         if request is self._due or self._node.write_refusal or not self.is_large(request):
             return False
         if request.has_company:
-            # Others would wait as long as it does. The peer was behind, and took it for a small one.
+            # Deferring it would delay the rest of its batch. The peer was lagging, and considered it
+            # small.
             if request.is_patient:
-                self._pending.finish(request, None, NotLeader(None))  # it comes again, alone
+                self._pending.finish(request, None, NotLeader(None))  # the peer resends it alone
             return request.is_patient
         settings = self._node.settings
-        # A peer that gives up sooner must not see the tree deleted afterwards.
+        # If the peer times out sooner, the tree must not be deleted after it has given up.
         wait_s = settings.deletion_wait_s if request.is_patient else settings.request_timeout_s
         self._pending.set_deadline(request, self._node.scheduler.time() + wait_s)
         request.stage = KEPT
@@ -109,7 +114,7 @@ class LargeDeletions:
         return True
 
     def is_large(self, request: WriteRequest) -> bool:
-        """Whether a write deletes a large tree, or as much in another way."""
+        """Whether a write deletes a large tree or changes a similar number of rows."""
         return self._large_part(request) is not None
 
     def _large_part(self, request: WriteRequest) -> Command | None:
@@ -117,10 +122,11 @@ class LargeDeletions:
         return node.store.large_part(request.command, node.settings.prepared_keys_min)
 
     def take_due(self) -> list[WriteRequest]:
-        """Return the one that is to be proposed now, before everything else; most of the time none.
+        """Return the delete that must be proposed now, ahead of all other writes. Usually there is
+        none.
 
         Raises:
-            NotNow: As ``RawNode.propose``. Nothing was taken.
+            NotNow: As for ``RawNode.propose``. The delete stays queued.
         """
         node, pending, waiting = self._node, self._pending, self._waiting
         self._due = None
@@ -137,7 +143,7 @@ class LargeDeletions:
                 self._until = now + (waiting[0].deadline - now) / 2
                 self._began = self._others_until = now
                 self._preparing = set()
-                if part is not None:  # else it has shrunk, and is proposed in the next turn
+                if part is not None:  # otherwise it has shrunk, and the next cycle proposes it
                     self._prepare(part)
                 node.wake()
             return []
@@ -151,17 +157,17 @@ class LargeDeletions:
                     self._fill(FILLED_AT_ONCE)
                     node.wake()
                 return []
-            self._fill(missing)  # the writes of this turn would pass the place
+            self._fill(missing)  # this cycle's writes would overshoot the reserved index
         self._at = Index(0)
         self._last = Index(log.last_index + 1)
         self._due = waiting.popleft()
         return [self._due]
 
     def _ahead(self, part: Command | None) -> int:
-        """Return how many entries others may append while this is prepared.
+        """Estimate how many entries other clients may append while ``part`` is precomputed.
 
-        Too many, and they are not worth filling in the end. So a small part is counted, and allowed more for
-        each key: a lock or a service takes longer than a key of a tree.
+        If the estimate is too high, the gap is not worth filling. A small part is therefore counted
+        exactly, with more time per row, because a lock or a service takes longer than a key of a tree.
         """
         store, rows_max = self._node.store, 2 * self._node.settings.prepared_keys_min
         size = 0 if part is None else store.size_of(part, rows_max)
@@ -169,27 +175,27 @@ class LargeDeletions:
         return min(AHEAD_MIN + round(max(self._rate, _RATE_MIN) * _S_PER_KEY * keys), AHEAD_MAX)
 
     def _is_being_prepared(self, now: float) -> bool:
-        """Here, or by another voter. That may take twice as long, and ``SLOWER_S``: else it is in trouble."""
+        """Whether this node, or a reachable voter that is not overdue (``SLOWER_S``), is still working."""
         if self._preparer.is_working(self._at):
             self._others_until = now + (now - self._began) + SLOWER_S
             return True
         return now < self._others_until and any(map(self._node.raft.is_reachable, self._preparing))
 
     def _is_worth_filling(self, missing: int) -> bool:
-        """Whether something is prepared for the chosen place, and saves more than the way there costs."""
+        """Whether the reserved index has a precomputation that saves more than filling the gap costs."""
         prepared = self._node.store.prepared
         if prepared is None or prepared.at != self._at:
             return False
         return 0 < missing <= AHEAD_MIN + FILLED_PER_KEY * prepared.keys
 
     def _fill(self, count: int) -> None:
-        """Append empty entries. They say nothing about how fast the log grows."""
+        """Append empty entries, and exclude them from the measured growth rate."""
         self._node.raft.fill(count)
         since, last = self._seen
         self._seen = since, Index(last + count)
 
     def _prepare(self, command: Command) -> None:
-        """Let every node begin, as far as it can be reached and knows how."""
+        """Start the precomputation locally and on every reachable peer that supports it."""
         node, at = self._node, self._at
         self._preparer.prepare(command, at)
         method, what = "prepare_command", encode(command)
@@ -201,19 +207,21 @@ class LargeDeletions:
             if hello is not None and hello.level >= LEVELS[method]:
                 if peer in raft.membership.voters:
                     self._preparing.add(peer)
-                done = partial(self._answered, self._preparing, peer)
+                done = partial(self._on_peer_response, self._preparing, peer)
                 wait_s = node.settings.deletion_wait_s
                 node.transport.request(peer, method, (what, at, raft.term), wait_s, done)
 
-    def _answered(
+    def _on_peer_response(
         self, preparing: set[NodeId], peer: NodeId, _value: None, _error: KvnodeError | None
     ) -> None:
-        """Also after an error: who does not hear of it needs longer to apply it."""
+        """Stop waiting for a peer, even after an error: it will merely apply the delete more slowly."""
         preparing.discard(peer)
         self._node.wake()
 
     def give_back(self) -> None:
-        """This node takes no writes into its log: they are as if they had just come."""
+        """Return the queued deletes to the pending requests, because this node can no longer propose
+        them.
+        """
         kept, self._waiting = self._waiting, deque()
         self._at = Index(0)
         deadline = self._node.scheduler.time() + self._node.settings.request_timeout_s
@@ -226,5 +234,5 @@ class LargeDeletions:
 
 
 def may_be_large(request: WriteRequest) -> bool:
-    """Whether a write is of a kind that may be kept, whatever this node's store holds."""
+    """Whether a write is of a type that can be a large delete, regardless of the store's contents."""
     return bool(parts_of(request.command))

@@ -1,7 +1,7 @@
-"""Requests on their way: what is waiting for a leader, for the log, or for the store to catch up.
+"""Tracks requests while they wait for a leader, for a commit, or for the store to catch up.
 
-Every request is answered exactly once through ``PendingRequests.finish``: it knows all open ones, wherever
-they are, and ignores a second answer. All of them are bounded together, in count and in bytes (RC-67).
+Every request completes exactly once, through ``PendingRequests.finish``, which ignores any second
+result. All pending requests share one limit on their number and one on their size (RC-67).
 """
 
 from __future__ import annotations
@@ -29,29 +29,29 @@ from kvnode.store.commands.txn import Txn
 from kvnode.store.results import RefusalReason, Refused, Result
 
 REQUEST_OVERHEAD: Final = 256
-"""Bytes counted per request besides its data."""
+"""Bytes counted per request in addition to its data."""
 OPERATION_BYTES: Final = 12 * 1024
-"""One operation of a transaction takes as long as so many bytes of a value."""
+"""One operation of a transaction takes about as long as this many bytes of a value."""
 FEW_OPERATIONS: Final = 8
-"""A transaction with more is a long write, however few bytes it has."""
+"""A transaction with more operations is a long write, regardless of its size."""
 
-# Where an open request is. Plain numbers: this is looked at for every request.
+# The stages of a pending request. They are plain integers because they are on the hot path.
 QUEUED: Final = 0
-"""In one of the queues: certainly not appended."""
+"""Waiting in a queue; definitely not appended."""
 IN_CORE: Final = 1
-"""A read that the core confirms."""
+"""A read that the core is confirming."""
 IN_LOG: Final = 2
-"""A write that was appended here."""
+"""A write that has been appended to this node's log."""
 SENT: Final = 3
-"""On its way to the leader, and back."""
+"""Forwarded to the leader, and waiting for its response."""
 AWAITS_STORE: Final = 4
-"""A confirmed read that waits for the store."""
+"""A confirmed read that is waiting for the store to apply its read index."""
 KEPT: Final = 5
-"""A write that the leader keeps for a while: certainly not appended."""
+"""A large delete that the leader has deferred; definitely not appended."""
 
 
 class WriteRequest:
-    """One command that somebody waits for."""
+    """A pending write: one command and its callback."""
 
     __slots__ = (
         "command",
@@ -77,11 +77,15 @@ class WriteRequest:
         is_patient: bool = True,
         has_company: bool = False,
     ) -> None:
-        """``local_only``: if this node does not lead, the request fails instead of being forwarded. A peer
-        has forwarded it already (RC-59), or this leader's clock decided it (RC-61).
+        """Create a queued write.
 
-        ``is_patient``: whoever asks waits longer for a deletion that the leader keeps for a while.
-        ``has_company``: others came in the same message, and are answered only together with it.
+        ``local_only``: fail instead of forwarding if this node is not the leader. This is set for
+        writes that a peer has already forwarded (RC-59) and for writes from the leader's timers
+        (RC-61).
+
+        ``is_patient``: the caller allows extra time for a large delete that the leader defers.
+
+        ``has_company``: the write arrived in a batch with others, and they share one response.
         """
         self.command = command
         self.data = data
@@ -92,13 +96,13 @@ class WriteRequest:
         self.has_company = has_company
         self.stage = QUEUED
         self.travels_alone = False
-        """The leader would not take it together with others."""
+        """Whether to forward this write in its own request, because the leader rejected it in a batch."""
         self.is_unsure = False
-        """It is sent again, and the try before may have taken effect: no error is certain any more."""
+        """Whether an earlier attempt may have taken effect. If so, every error has an unknown outcome."""
 
 
 class ReadRequest:
-    """One linearizable read, or a peer's question for a read index."""
+    """A pending linearizable read, or a peer's request for a read index."""
 
     __slots__ = ("by_lease", "deadline", "done", "local_only", "stage")
 
@@ -110,8 +114,12 @@ class ReadRequest:
         local_only: bool = False,
         by_lease: bool = False,
     ) -> None:
-        """``local_only``: a peer asks for the read index. ``done`` gets it as soon as it is confirmed, and an
-        error if this node does not lead. ``by_lease``: a leader with a lease may answer without a round.
+        """Create a queued read.
+
+        ``local_only``: the caller wants only the read index. ``done`` receives it once it is confirmed,
+        or an error if this node is not the leader.
+
+        ``by_lease``: a leader that holds a lease may skip the read round.
         """
         self.done = done
         self.deadline = deadline
@@ -124,45 +132,46 @@ Request = WriteRequest | ReadRequest
 
 
 class PendingRequests:
-    """Keeps every open request of this node."""
+    """All requests on this node that have not completed yet."""
 
     def __init__(self, count_max: int, bytes_max: int, *, long_bytes: int = 4096) -> None:
-        """Bounds for all requests together; writes with more data than ``long_bytes`` are long ones."""
+        """The limits apply to all requests together. A write above ``long_bytes`` is a long write."""
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._long_bytes = long_bytes
         self.count = 0
         self.bytes = 0
         self.writes: deque[WriteRequest] = deque()
-        """Short ones, not proposed and not forwarded yet. One that waits to be sent again may be answered
-        meanwhile: then it has no deadline any more, and must go nowhere (``is_open``)."""
+        """Short writes that have not been proposed or forwarded. A requeued write may be completed by a
+        late response while it is here, so check ``is_open`` before dispatching it.
+        """
         self.long_writes: deque[WriteRequest] = deque()
-        """Long ones wait apart, so that short ones can pass them."""
+        """Long writes have their own queue, so that short writes can overtake them."""
         self.reads: deque[ReadRequest] = deque()
-        """Not given to the core and not forwarded yet."""
+        """Reads that have not been passed to the core or forwarded."""
         self._open: dict[Request, None] = {}
         self._has_local_only = False
-        """The queues may hold a request that is ``local_only``; spares looking through them at each turn."""
+        """Whether the queues may contain a ``local_only`` request. Avoids a scan in every cycle."""
         self._proposed: dict[Index, tuple[Term, WriteRequest]] = {}
         self._awaiting_store: list[tuple[Index, int, list[ReadRequest]]] = []
         self._awaiting_count = 0
         self._earliest = float("inf")
-        """No deadline is before it, so that a sweep looks at nothing most of the time."""
+        """A lower bound on all deadlines, which lets most sweeps return immediately."""
         self._closed = False
         self.callback_failed: Callable[[BaseException], None] = lambda _error: None
 
-    # -- in and out -----------------------------------------------------------------------------
+    # -- admission and completion -------------------------------------------------------------------
 
     def admit(self, request: Request, *, queued: bool = True) -> None:
-        """Take a request in.
+        """Start tracking a request.
 
         Args:
-            request: It is answered once, by ``finish``.
-            queued: False: it is the leader's own and about to be proposed; no bound refuses it.
+            request: The request, which ``finish`` will complete.
+            queued: False for a leader's own write that is proposed directly and is exempt from limits.
 
         Raises:
-            Overloaded: A bound is reached. The request was not taken.
-            NoLeader: The node stops. The request was not taken.
+            Overloaded: A limit has been reached. The request was not admitted.
+            NoLeader: The node is stopping. The request was not admitted.
         """
         if self._closed:
             raise NoLeader(STOPPING)
@@ -181,8 +190,9 @@ class PendingRequests:
             self.reads.append(request)
 
     def finish(self, request: Request, value: Any, error: KvnodeError | None = None) -> None:
-        """Answer a request, unless it was answered before. A completion that raises must not take the
-        driver down with it.
+        """Complete a request, unless it has already completed.
+
+        An exception from its callback is reported to ``callback_failed`` and does not reach the driver.
         """
         if request not in self._open:
             return
@@ -192,41 +202,40 @@ class PendingRequests:
         if isinstance(request, WriteRequest):
             self.bytes -= len(request.data)
             if request.is_unsure:
-                value, error = _unsure(value, error)
+                value, error = _after_uncertain_attempt(value, error)
         try:
             request.done(value, error)
-        except Exception as failure:  # noqa: BLE001  # reported, and nobody else's request may suffer
+        except Exception as failure:  # noqa: BLE001  # reported; must not affect other requests
             self.callback_failed(failure)
 
     def set_deadline(self, request: Request, deadline: float) -> None:
-        """Give a request that was taken in another deadline, which may be earlier than the one before."""
+        """Change the deadline of an admitted request. The new one may be earlier."""
         request.deadline = deadline
         self._earliest = min(self._earliest, deadline)
 
     def is_open(self, request: Request) -> bool:
-        """Whether it was not answered yet."""
+        """Whether the request is still pending."""
         return request in self._open
 
     # -- the queues -------------------------------------------------------------------------------
 
     @property
     def has_queued(self) -> bool:
-        """Whether anything waits to be proposed, confirmed or forwarded."""
+        """Whether any request is waiting to be proposed, confirmed or forwarded."""
         return bool(self.writes or self.reads or self.long_writes)
 
     def is_long(self, request: WriteRequest) -> bool:
-        """Whether a write belongs to ``long_writes``."""
+        """Whether a write belongs in ``long_writes``."""
         return len(request.data) > self._long_bytes or _operations(request) > FEW_OPERATIONS
 
     def _queue_of(self, request: WriteRequest) -> deque[WriteRequest]:
         return self.long_writes if self.is_long(request) else self.writes
 
     def take_writes(self, long_bytes: int = 0) -> list[WriteRequest]:
-        """Take writes that are about to be proposed here: all short ones, then long ones.
+        """Dequeue the writes to propose: all short writes, followed by some long ones.
 
         Args:
-            long_bytes: For how much of long ones there is room, see ``weight_of``. The last one may need
-                more.
+            long_bytes: The total weight (``weight_of``) of long writes to take. The last may exceed it.
         """
         batch = [request for request in self.writes if request in self._open]
         self.writes.clear()
@@ -239,7 +248,7 @@ class PendingRequests:
         return batch
 
     def take_reads(self, stage: int) -> list[ReadRequest]:
-        """Take all reads that wait, in order, to where ``stage`` says."""
+        """Dequeue all reads in order, and move them to ``stage``."""
         batch = list(self.reads)
         self.reads.clear()
         self._has_local_only &= bool(self.writes or self.long_writes)
@@ -248,7 +257,7 @@ class PendingRequests:
         return batch
 
     def put_back(self, requests: Sequence[Request]) -> None:
-        """Certainly not appended and not answered: wait again, before all others, until the deadline."""
+        """Return requests that are safe to retry to the front of their queues, with the same deadlines."""
         for request in reversed(requests):
             if request not in self._open:
                 continue
@@ -263,7 +272,7 @@ class PendingRequests:
                 self.reads.appendleft(request)
 
     def fail_local_only(self, error: Callable[[], KvnodeError]) -> None:
-        """This node does not lead: fail what may not be forwarded (RC-59, RC-61)."""
+        """Fail the queued ``local_only`` requests because this node is not the leader (RC-59, RC-61)."""
         if not self._has_local_only:
             return
         self._has_local_only = False
@@ -274,7 +283,7 @@ class PendingRequests:
             self.finish(request, None, error())
 
     def _keep(self, wanted: Callable[[Request], bool]) -> None:
-        """Drop the others from the queues, keeping the order."""
+        """Filter the queues, preserving their order."""
         self.writes = deque(filter(wanted, self.writes))
         self.long_writes = deque(filter(wanted, self.long_writes))
         self.reads = deque(filter(wanted, self.reads))
@@ -282,23 +291,23 @@ class PendingRequests:
     # -- writes in the log ------------------------------------------------------------------------
 
     def proposed(self, index: Index, term: Term, request: WriteRequest) -> None:
-        """``request`` is the log's entry ``index`` of ``term`` now."""
+        """Record that ``request`` was appended to the log at ``index`` in ``term``."""
         request.stage = IN_LOG
         former = self._proposed.get(index)
         self._proposed[index] = (term, request)
         if former is not None:
-            # Its entry was cut off here, under another leader. Somebody else may still hold it and
-            # bring it back, so nobody can say (RC-58).
+            # Another leader truncated the former entry from this log. Some other node may still have it
+            # and commit it, so its outcome is unknown (RC-58).
             lost = LeadershipLost("leadership lost while committing log")
             self.finish(former[1], None, lost)
 
     def at(self, index: Index, term: Term) -> WriteRequest | None:
-        """The request that became this entry, if it was made here."""
+        """Return the request behind a log entry, or None if no local request is waiting for it."""
         found = self._proposed.get(index)
         return found[1] if found is not None and found[0] == term else None
 
     def applied(self, index: Index, term: Term, result: Result) -> None:
-        """The entry ``index`` of ``term`` was applied: answer whoever waits for that index."""
+        """Complete the write that was proposed at ``index``, now that an entry there has been applied."""
         found = self._proposed.pop(index, None)
         if found is None:
             return
@@ -306,24 +315,24 @@ class PendingRequests:
         if proposed_term == term:
             self.finish(request, result)
         else:
-            # Another leader's entry took the place and is committed: ours can never be.
+            # Another leader's entry was committed at this index, so this write never can be.
             lost = LeadershipLost("leadership lost while committing log", took_effect="no")
             self.finish(request, None, lost)
 
     def skipped_to(self, index: Index) -> None:
-        """A snapshot replaced the log up to ``index``: what became of writes there is unknown."""
+        """Fail the writes up to ``index`` with an unknown outcome, because a snapshot replaced them."""
         for at in [known for known in self._proposed if known <= index]:
             _, request = self._proposed.pop(at)
             self.finish(request, None, LeadershipLost("leadership lost while committing log"))
 
     @property
     def has_proposed(self) -> bool:
-        """Whether anybody waits for an entry in the log."""
+        """Whether any write is waiting for its log entry to be applied."""
         return bool(self._proposed)
 
     @property
     def waits_for_store(self) -> bool:
-        """Whether anybody waits for an entry to be applied here."""
+        """Whether any read or write is waiting for an entry to be applied on this node."""
         return bool(self._awaiting_store or self._proposed)
 
     # -- reads that wait for the store --------------------------------------------------------------
@@ -338,22 +347,23 @@ class PendingRequests:
             heapq.heappush(self._awaiting_store, (index, self._awaiting_count, reads))
 
     def take_readable(self, applied_index: Index) -> list[ReadRequest]:
-        """Take out the reads whose index is applied: they may look at the store now."""
+        """Remove and return the confirmed reads whose read index has been applied."""
         ready: list[ReadRequest] = []
         while self._awaiting_store and self._awaiting_store[0][0] <= applied_index:
             ready += heapq.heappop(self._awaiting_store)[2]
         return ready
 
-    # -- time and the end -----------------------------------------------------------------------------
+    # -- timeouts and shutdown ----------------------------------------------------------------------
 
     def sweep(self, now: float, committed: int = 0, *, has_leader: bool = False) -> None:
-        """Answer everything whose deadline has passed.
+        """Fail the requests whose deadline has passed.
 
-        A write on its way to the leader has no deadline here: the transport ends it, and only then is
-        known whether it may have arrived. Nor has one whose entry is committed: it takes effect, and
-        when that is done, however long it takes, its result is known.
+        Two kinds of write are exempt. A forwarded write is timed out by the transport, which alone
+        knows whether it may have arrived. A committed write will take effect, so it waits for its
+        result however long that takes.
 
-        ``has_leader``: somebody leads, so what still waits has not found its turn there.
+        ``has_leader`` selects the error for a queued request: a timeout or overload instead of
+        ``NoLeader``.
         """
         if now < self._earliest:
             return
@@ -380,7 +390,7 @@ class PendingRequests:
             self.finish(request, None, error)
 
     def fail_all(self) -> None:
-        """The node stops: nobody may be left waiting, wherever the request is, and nobody comes in."""
+        """Fail every pending request and reject new ones, because the node is stopping."""
         self._closed = True
         self.writes.clear()
         self.long_writes.clear()
@@ -390,17 +400,17 @@ class PendingRequests:
         for request in list(self._open):
             error: KvnodeError = NoLeader(STOPPING)
             if request.stage == IN_LOG or _is_sent_write(request):
-                error = LeadershipLost("this node stopped before the write was known")
+                error = LeadershipLost("this node stopped before the write was confirmed")
             self.finish(request, None, error)
 
 
 def weight_of(request: WriteRequest) -> int:
-    """Return how long a write delays those behind it, as a number of bytes that take as long."""
+    """Estimate how long a write delays later ones, expressed as an equivalent number of bytes."""
     return len(request.data) + OPERATION_BYTES * _operations(request)
 
 
 def _operations(request: WriteRequest) -> int:
-    """Return how many a transaction has; 0 for any other write."""
+    """Return the number of operations of a transaction, or 0 for any other write."""
     if type(request.command) is KvSet:
         return 0
     command = without_permit(request.command)
@@ -413,25 +423,27 @@ def _is_sent_write(request: Request) -> bool:
     return request.stage == SENT and isinstance(request, WriteRequest)
 
 
-def _unsure(value: Any, error: KvnodeError | None) -> tuple[Any, KvnodeError | None]:
-    """What to say of a write that was sent before, and may have taken effect then."""
+def _after_uncertain_attempt(
+    value: Any, error: KvnodeError | None
+) -> tuple[Any, KvnodeError | None]:
+    """Adjust the outcome of a retried write whose earlier attempt may have taken effect."""
     if error is None:
         answer = value.value
         if isinstance(answer, Refused) and answer.reason == RefusalReason.NOT_KEPT:
-            text = f"it was executed at index {answer.number}, and its answer is lost"
+            text = f"the write was executed at index {answer.number}, but its result is lost"
         elif isinstance(answer, Refused) and answer.reason == RULES_CHANGED:
-            text = "an earlier try may have taken effect (the access rules have changed since)"
+            text = "an earlier attempt may have taken effect (the ACLs have changed since)"
         else:
             return value, None
     elif isinstance(error, NotNow) and error.took_effect == "unknown":
         return None, error
     else:
-        text = f"an earlier try may have taken effect ({error})"
+        text = f"an earlier attempt may have taken effect ({error})"
     return None, Timeout(text, took_effect="unknown")
 
 
 def _timeout(request: Request, *, has_leader: bool) -> KvnodeError:
-    """What to say when the deadline has passed, by where the request is."""
+    """Return the error for a request that timed out, which depends on its stage."""
     if request.stage == IN_LOG:
         text = "the write was not confirmed in time; its outcome is unknown"
         return Timeout(text, took_effect="unknown")
@@ -442,5 +454,5 @@ def _timeout(request: Request, *, has_leader: bool) -> KvnodeError:
     if request.stage in (IN_CORE, SENT):
         return Timeout("the leader was not confirmed in time", took_effect="no")
     if has_leader:
-        return Timeout("the leader did not get to it in time", took_effect="no")
+        return Timeout("the leader did not process the request in time", took_effect="no")
     return NoLeader("No cluster leader")

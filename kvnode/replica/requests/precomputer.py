@@ -1,6 +1,6 @@
-"""Large commands are prepared while other entries are applied, a little in each turn of the loop.
+"""Precomputes large commands in slices, while other entries continue to be applied.
 
-See ``kvnode.store.precompute``. Who leads decides what is prepared (``large_deletions``).
+``kvnode.store.precompute`` does the work. The leader decides what to precompute (``large_deletions``).
 """
 
 from __future__ import annotations
@@ -21,35 +21,35 @@ from kvnode.store.precompute import PreparedEntry, extent_of
 
 
 class Preparer:
-    """Works on what one store prepares."""
+    """Drives the store's precomputation, one time budget per cycle."""
 
     def __init__(self, node: Node, is_applying: Callable[[], bool]) -> None:
-        """Start with nothing to do; do nothing while entries are being applied."""
+        """The work pauses while ``is_applying`` returns True."""
         self._node = node
         self._is_applying = is_applying
         self._next: tuple[Command, Index] | None = None
         self._term = Term(0)
-        """In which the newest was ordered: another leader has other plans."""
+        """The term of the latest request. A new leader invalidates the reserved index."""
         self._at_worker: PreparedEntry | None = None
         self._asked: tuple[Index, Done[Any]] | None = None
-        """The leader waits for an answer until this entry is prepared."""
+        """The index that the leader asked for, and the callback to invoke once it is precomputed."""
 
     def prepare(self, command: Command, at: Index) -> None:
-        """Prepare the entry ``at``, as soon as nothing is being applied."""
+        """Precompute ``command`` for log index ``at``, as soon as no entry is being applied."""
         self._next = command, at
         self._term = self._node.raft.term
         self._node.wake()
 
     def serve_prepare(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """The leader says which tree it is going to delete, and where. Answered once that is prepared."""
-        if self._is_plan(sender, payload):
+        """Precompute a tree delete that the leader announces, and respond when done."""
+        if self._is_announcement(sender, payload):
             self._prepare_asked(KvDeleteTree(payload[0]), Index(payload[1]), done)
         else:
             done(None, None)
 
     def serve_prepare_command(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """The leader says which other large command it is going to propose, and where."""
-        if self._is_plan(sender, payload):
+        """Precompute any other large command that the leader announces, and respond when done."""
+        if self._is_announcement(sender, payload):
             try:
                 command = decode_foreign(payload[0], self._node.settings.command_bytes_max)
             except RemoteProtocolError as error:
@@ -61,17 +61,17 @@ class Preparer:
         done(None, None)
 
     def _prepare_asked(self, command: Command, at: Index, done: Done[Any]) -> None:
-        self._answer()
+        self._respond_to_leader()
         self.prepare(command, at)
         self._asked = at, done
 
-    def _answer(self) -> None:
+    def _respond_to_leader(self) -> None:
         asked, self._asked = self._asked, None
         if asked is not None:
             asked[1](None, None)
 
-    def _is_plan(self, sender: Hello, payload: Any) -> bool:
-        """Whether this comes from the present leader: what it is about, an index and a term."""
+    def _is_announcement(self, sender: Hello, payload: Any) -> bool:
+        """Whether ``payload`` is a ``(data, index, term)`` announcement from the current leader."""
         raft = self._node.raft
         return (
             isinstance(payload, (list, tuple))
@@ -80,21 +80,21 @@ class Preparer:
         )
 
     def is_working(self, at: Index) -> bool:
-        """Whether it is worth waiting for what is to be the entry ``at``."""
+        """Whether the precomputation for index ``at`` is queued or in progress."""
         if self._next is not None:
             return self._next[1] == at
         prepared = self._node.store.prepared
         return prepared is not None and prepared.at == at and not prepared.is_ready
 
     def resume(self) -> None:
-        """Take this turn's share.
+        """Continue the work for one time budget.
 
         Raises:
-            MustStop: As ``Store.apply_batch``.
+            MustStop: As for ``Store.apply_batch``.
         """
         node, store = self._node, self._node.store
         if self._asked is not None and not self.is_working(self._asked[0]):
-            self._answer()
+            self._respond_to_leader()
         if self._is_applying():
             return
         if store.leftovers:
@@ -102,10 +102,10 @@ class Preparer:
             return
         prepared = store.prepared
         if self._next is not None and (prepared is None or prepared.at > node.raft.log.last_index):
-            # What is prepared for an entry that is in the log already is needed first.
+            # Do not replace a precomputation whose entry is already in the log: it is needed first.
             (command, at), self._next = self._next, None
-            # A table comes with a flush, after which RocksDB may rewrite all that is about to be deleted.
-            # A volume that is nearly full has no room for that.
+            # Ingesting a precomputed table forces a flush, after which RocksDB may rewrite all the data
+            # that is about to be deleted. A nearly full volume has no space for that.
             if at > store.applied_index and not node.write_refusal:
                 store.prepare(command, at)
             prepared = store.prepared
@@ -126,7 +126,7 @@ class Preparer:
             node.wake()
 
     def _free(self, leftovers: deque[Steps[None]]) -> None:
-        """Take this turn's share of freeing what a large command has left: nobody waits for that."""
+        """Free the memory of a finished large command for one time budget. No request waits for this."""
         node = self._node
         try:
             node.work_on(leftovers[0])
@@ -142,7 +142,7 @@ class Preparer:
                 return
             self._at_worker = None
             if error is not None and prepared is node.store.prepared:
-                node.fail_job(error, "an entry could not be prepared")
+                node.fail_job(error, "an entry could not be precomputed")
             node.wake()
 
         self._at_worker = prepared

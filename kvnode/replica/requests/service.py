@@ -1,4 +1,4 @@
-"""What peers may ask of this node, and who may ask for it. The parts of the node answer."""
+"""Authorizes the requests of peers, and routes each method to the component that handles it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ from kvnode.scheduling.budget import Backlog
 from kvnode.scheduling.steps import Steps
 
 Method = Callable[[Hello, Any, Done[Any]], None]
-"""Answers a peer's request, now or later, exactly once. Nothing of the payload has been checked. A long
-answer may be given as the steps that make it: see ``Backlog``."""
+"""Handles a peer's request by calling its callback exactly once, now or later. The payload is
+unvalidated. To build a large response in slices, pass the callback a generator that returns it.
+"""
 
 FOR_ANYBODY = frozenset({"who", "pledge", "join", "invite", "pod", "digest", "lead"})
 FOR_MEMBERS = frozenset(
@@ -37,9 +38,9 @@ FOR_MEMBERS = frozenset(
         "restore_prepared",
     }
 )
-"""Methods that only a node of the same cluster may ask for."""
+"""Methods that only a node of the same cluster may call."""
 _BY_THE_LEADER = frozenset({"health", "force_leave", "upgrade"})
-"""Methods that only the leader answers."""
+"""Methods that only the leader serves."""
 LEVELS: Final = {
     "upgrade": 1,
     "join_hop with a version": 1,
@@ -50,16 +51,18 @@ LEVELS: Final = {
     "restore_prepared": 1,
     "write of a large deletion": 1,
 }
-"""Methods that version 0.1.0 does not know: asked only of peers whose ``Hello.level`` is as high. And since
-when a peer waits longer for a large deletion that it has forwarded."""
+"""The feature level of each method or behaviour that version 0.1.0 lacks. Use one only with peers whose
+``Hello.level`` is high enough. "write of a large deletion" means that the peer allows extra time for a
+large delete that it has forwarded.
+"""
 
 
 class Service:
-    """Answers peers' requests."""
+    """Dispatches the requests of peers to their handlers."""
 
     def __init__(self, node: Node, methods: Mapping[str, Method]) -> None:
-        """Offer these methods."""
-        assert methods.keys() == FOR_ANYBODY | FOR_MEMBERS, "each method says who may ask for it"
+        """``methods`` maps each method name to its handler."""
+        assert methods.keys() == FOR_ANYBODY | FOR_MEMBERS, "every method needs an access rule"
         self._node = node
         self._methods = methods
         self._backlog = Backlog(0.0, node.scheduler)
@@ -72,7 +75,7 @@ class Service:
         reply: Callable[[Any], None],
         fail: Callable[[KvnodeError], None],
     ) -> None:
-        """Answer one request, now or later, exactly once."""
+        """Handle one request, and call ``reply`` or ``fail`` exactly once, now or later."""
         node = self._node
         method = self._methods.get(name)
         if method is None:
@@ -89,7 +92,8 @@ class Service:
                 else:
                     fail(error)
                 if node.is_leader and sender.node_id in node.raft.membership.read_replicas:
-                    # Its client may look for what it was told, or wait until it is there.
+                    # Replicate without delay: the read replica's client may be waiting to read its
+                    # write.
                     node.raft.hurry(sender.node_id)
                     node.wake()
 

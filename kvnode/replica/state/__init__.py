@@ -1,12 +1,13 @@
-"""The state of a node, from the log to the store and back.
+"""Maintains a node's store from the log, from snapshots and from restores.
 
-- ``applier``: committed entries reach the store, a little in each turn; the end of a restore swaps it.
-- ``restoring``: the state that a restore leaves is built beside the store.
-- ``recovery``: what the disk holds becomes a running node, or the node does not start.
-- ``snapshots``: the whole state goes to a follower that is too far behind, or comes from the leader.
-- ``upkeep``: the log is compacted, old tombstones and idempotency keys are forgotten. ``history``: trimmed.
-- ``comparison``: whether all members hold the same data.
+- ``applier``: applies committed entries in slices, and swaps the engine at the end of a restore.
+- ``restoring``: builds the restored state alongside the current store.
+- ``recovery``: rebuilds a consistent node from disk at startup, or refuses to start.
+- ``snapshots``: sends the whole state to a follower that is too far behind, and receives it.
+- ``housekeeping``: compacts the log, and reaps old tombstones and idempotency keys.
+- ``history``: trims the change history.
+- ``digest_check``: verifies that all members have the same data.
 
-What always holds: the store never leads the log, and while a snapshot is loaded, or a restore carried out,
-nothing is applied (RC-38).
+The store is never ahead of the log, and nothing is applied while a snapshot or a restore replaces the
+store (RC-38).
 """

@@ -1,16 +1,16 @@
-"""Committed entries reach the store, a little in each turn of the loop.
+"""Applies committed entries to the store, one time budget per event-loop iteration.
 
-Most turns bring a few short commands, and all of them are applied at once. A command whose work grows with
-the data (a deleted tree, the end of a session that holds thousands of keys) may need seconds, and so may
-thousands of short ones: then heartbeats, health and reads of the state before go on in between. What was
-committed behind it waits here, and the core hands out nothing more.
+Most cycles have a few short commands, which are applied immediately. A command whose cost grows with
+the data (deleting a tree, or destroying a session that holds thousands of keys) can take seconds, and
+so can thousands of short ones. Heartbeats, health probes and reads of the previous state then run
+between the slices. Later entries wait, and the core hands over no more.
 
-A leader applies at once, since its clients wait for that. Nobody waits for most of what a follower applies,
-so it leaves the entries with the core until the next tick and applies them together, which costs less. When
-somebody does wait, or is about to look, it applies at once: see ``wants_entries`` and ``apply_soon``.
+A leader applies immediately, because its clients are waiting. A follower usually has no waiting client,
+so it leaves entries in the core until the next tick and applies them together, which is cheaper. It
+applies immediately if a request or a watch needs them; see ``wants_entries`` and ``apply_soon``.
 
-The entry that ends a restore (decision 0009) puts another engine in the store's place, which a thread
-completes first. Until then nothing is applied either.
+The final entry of a restore (decision 0009) replaces the store's engine with one that a thread must
+first finish building. Nothing is applied in the meantime.
 """
 
 from __future__ import annotations
@@ -33,28 +33,30 @@ from kvnode.store.precompute import parts_of
 from kvnode.store.results import Result
 
 ENTRIES_AT_ONCE: Final = 256
-"""Entries that take effect together: applying so many short ones takes a few milliseconds."""
+"""Maximum number of entries per atomic batch. This many short entries take a few milliseconds."""
 
 BYTES_AT_ONCE: Final = 16 * 1024
-"""The same for their length. RocksDB takes a batch in one step: 64 KiB of transactions with short operations
-in 7 to 15 ms. For each key it costs the same.
+"""Maximum size of the entries in a batch. RocksDB writes a batch in one step at a fixed cost per key:
+64 KiB of transactions with short operations take 7 to 15 ms.
 """
 
 ROWS_AT_ONCE: Final = 2000
-"""The same for what they write. A trim of the history is short and removes 4,000 rows; a node that catches up
-meets hundreds in a row, and in one batch each would walk over what the others have removed."""
+"""Maximum number of rows that a batch writes. A history trim is a short entry that deletes 4,000 rows.
+A node that is catching up sees hundreds in a row, and in one batch each would scan the others'
+deletions.
+"""
 
 LATER_MAX: Final = 64
-"""Entries that a follower leaves for the next tick; more would make a long turn of it."""
+"""Maximum number of entries that a follower defers to the next tick. More would stall the event loop."""
 
 BEHIND_SAVE_MAX: Final = 128
-"""The same while newer entries are on their way to its disk: the leader waits for those."""
+"""Replaces ``LATER_MAX`` while newer entries are being saved, because the leader is waiting for those."""
 
 _COMMAND: Final = int(EntryKind.COMMAND)
 
 
 class Applier:
-    """One node's way from the log to the store."""
+    """Applies committed entries to one node's store, and completes the writes that wait for them."""
 
     def __init__(
         self,
@@ -66,15 +68,15 @@ class Applier:
         before_membership: Callable[[], None],
         applied: Callable[[bool], None],
     ) -> None:
-        """Start with nothing under way.
+        """Create an idle applier.
 
         Args:
-            node: Whose log and store they are.
-            pending: Who waits for entries.
-            restorer: Builds the state that a restore leaves.
-            is_watched: Whether anybody waits for changes in the store.
-            before_membership: Called before entries are applied among which a membership is.
-            applied: Called after entries were applied, with whether a membership was among them.
+            node: The node that owns the log and the store.
+            pending: The requests that wait for entries.
+            restorer: Builds the state of a restore.
+            is_watched: Whether any watch is registered on the store.
+            before_membership: Called before applying a batch that contains a membership entry.
+            applied: Called after each batch, with whether it contained a membership entry.
         """
         self._node = node
         self._pending = pending
@@ -83,35 +85,37 @@ class Applier:
         self._before_membership = before_membership
         self._applied = applied
         self._work: Steps[None] | None = None
-        """What is left of the entries handed over."""
+        """The remaining work for the entries that the core has handed over."""
         self._waits_for_worker = False
         self._due = 0
-        """What is committed up to here is applied as soon as it can be."""
+        """Entries up to this index are applied as soon as possible instead of being deferred."""
         self.loading = False
-        """A snapshot from the leader is taking the store's place; see ``snapshots``."""
+        """Whether a snapshot from the leader is replacing the store; see ``snapshots``."""
         self.rebuilding = False
-        """A restored state is taking the store's place."""
+        """Whether a restore is replacing the store."""
 
     @property
     def is_replacing_store(self) -> bool:
-        """Whether another state is taking the store's place: nothing may be applied (RC-38)."""
+        """Whether a snapshot or a restore is replacing the store, so that nothing may be applied
+        (RC-38).
+        """
         return self.loading or self.rebuilding
 
     @property
     def is_busy(self) -> bool:
-        """Whether entries that were handed over are not applied yet."""
+        """Whether entries that the core has handed over are still unapplied."""
         return self._work is not None or self.rebuilding
 
     @property
     def wants_entries(self) -> bool:
-        """Whether the core may hand over entries, and none of them is better left for later."""
+        """Whether committed entries can be applied now, and should not be deferred."""
         if self._work is not None or self.loading or self.rebuilding:
             return False
         raft = self._node.raft
         log = raft.log
         is_saving = log.stable_index < log.last_index
         return (
-            raft.role is not Role.FOLLOWER  # a candidate may lead in a moment
+            raft.role is not Role.FOLLOWER  # a candidate may become the leader at any moment
             or log.applied_index < self._due
             or log.commit_index - log.applied_index > (BEHIND_SAVE_MAX if is_saving else LATER_MAX)
             or self._pending.waits_for_store
@@ -119,31 +123,33 @@ class Applier:
         )
 
     def apply_soon(self) -> None:
-        """Apply in the next turn what is committed by now: somebody is going to look."""
+        """Apply all currently committed entries in the next cycle, because the store is about to be
+        read.
+        """
         log = self._node.raft.log
         if log.applied_index < log.commit_index:
             self._due = log.commit_index
             self._node.wake()
 
     def apply(self, committed: Sequence[Entry]) -> None:
-        """Apply entries in order and answer whoever waits for them; go on in later turns if it takes long.
+        """Apply entries in order and complete their requests, continuing in later cycles if necessary.
 
         Raises:
-            MustStop: As ``Store.apply_batch``.
+            MustStop: As for ``Store.apply_batch``.
         """
-        assert not self.is_busy, "entries came while others are being applied"
+        assert not self.is_busy, "earlier entries are still being applied"
         self._work = self._applying(committed)
         self.resume()
 
     def resume(self) -> None:
-        """Take this turn's share of what is left.
+        """Continue the remaining work for one time budget.
 
         Raises:
-            MustStop: As ``Store.apply_batch``.
+            MustStop: As for ``Store.apply_batch``.
         """
         node, work = self._node, self._work
         if work is None or self._waits_for_worker or self.loading:
-            return  # a restore at its end would be a second state that takes the store's place
+            return  # while a snapshot loads, a restore must not replace the store as well
         try:
             job = node.work_on(work)
         except StopIteration:
@@ -155,7 +161,7 @@ class Applier:
             node.wake()
 
     def _delegate(self, work: Steps[None], job: Job) -> None:
-        """Let the worker do a job, and go on with ``work`` afterwards."""
+        """Run a job on the worker, and resume ``work`` afterwards."""
         node = self._node
 
         def done(_value: None, error: KvnodeError | None) -> None:
@@ -170,9 +176,9 @@ class Applier:
         node.worker.submit(job, done)
 
     def abandon(self) -> None:
-        """Apply no more of what was handed over: another state takes the store's place, or the node ends.
+        """Discard the remaining work, because the store is being replaced or the node is stopping.
 
-        What has not taken effect by now has changed nothing.
+        A batch that has not completed leaves no changes behind.
         """
         work, self._work, self._waits_for_worker = self._work, None, False
         if work is not None:
@@ -180,7 +186,7 @@ class Applier:
 
     def _applying(self, committed: Sequence[Entry]) -> Steps[None]:
         pending, store = self._pending, self._node.store
-        # What is prepared is a batch of its own.
+        # A precomputed entry must be in a batch of its own.
         alone = [] if store.prepared is None else [store.prepared.at, store.prepared.at + 1]
         batch: list[tuple[int, Command | None]] = []
         first = size = 0
@@ -197,7 +203,7 @@ class Applier:
             own = pending.at(index, term) if pending.has_proposed else None
             command = own.command if own is not None else decode(data)
             if type(command) is RestoreFinish:
-                # Whether it is due depends on everything before it.
+                # Whether the restore can finish depends on all earlier entries, so apply them first.
                 yield from self._run(committed[first:at], batch, membership_changed)
                 if store.is_restore_due(command):
                     self._begin_restore(committed[at], command, committed[at + 1 :])
@@ -207,7 +213,7 @@ class Applier:
                 bytes_max = self._node.settings.unprepared_bytes_max
                 tree = yield from store.unprepared_tree(index, command, bytes_max)
                 if tree is not None:
-                    # Too late to spare others the wait; but so its rows are not all in memory at once.
+                    # It is too late to avoid the delay, but precomputing keeps its rows out of memory.
                     yield from self._run(committed[first:at], batch, membership_changed)
                     batch, first, membership_changed = [], at, False
                     store.prepare(tree, index)
@@ -223,7 +229,7 @@ class Applier:
     ) -> Steps[None]:
         pending = self._pending
         if membership_changed:
-            # First: a session that begins in this batch is judged by the members that there are.
+            # Do this first, so that sessions created in this batch are checked against the new members.
             self._before_membership()
         while batch:
             results = yield from self._node.store.applying(batch, ROWS_AT_ONCE)
@@ -233,10 +239,10 @@ class Applier:
             committed, batch = committed[len(results) :], batch[len(results) :]
             self._applied(membership_changed)
 
-    # -- the end of a restore -----------------------------------------------------------------------
+    # -- finishing a restore ------------------------------------------------------------------------
 
     def _begin_restore(self, entry: Entry, command: RestoreFinish, rest: Sequence[Entry]) -> None:
-        """Complete the new state beside the old one; then go on behind it with ``rest``."""
+        """Finish building the restored state, switch to it, and then apply ``rest``."""
         node = self._node
         self.rebuilding = True
         node.trace("restore_applying", {"term": entry.term, "index": entry.index})
@@ -263,7 +269,7 @@ class Applier:
         fresh, problem = rebuilt
         self.rebuilding = False
         if fresh is None:
-            # The entry changes nothing but this, so that every node goes on from the same state.
+            # A failed restore only drops its staged data, so that all nodes keep the same state.
             store.apply_batch([(entry.index, RestoreDrop(command.restore_id))])
         else:
             self.replace_store(fresh, entry.index)
@@ -279,18 +285,18 @@ class Applier:
         self._applied(False)
 
     def replace_store(self, engine: Engine, index: Index) -> None:
-        """Let the store go on with another engine, whose state is that after the entry ``index``.
+        """Switch the store to ``engine``, which must hold the state as of log index ``index``.
 
         Raises:
-            InvariantBroken: It is that after another entry.
+            InvariantBroken: The engine is at a different index.
         """
         node = self._node
-        # Stale reads go on meanwhile, so the old engine is closed only after nobody can reach it.
+        # Stale reads continue during the switch, so close the old engine only once it is unreachable.
         old = node.store.replace(engine)
         node.worker.submit(old.close, self._closed)
         if node.store.applied_index != index:
             raise InvariantBroken(
-                f"the store was replaced by one at {node.store.applied_index} instead of {index}"
+                f"the store was replaced by one at index {node.store.applied_index} instead of {index}"
             )
 
     def _closed(self, _value: None, error: KvnodeError | None) -> None:

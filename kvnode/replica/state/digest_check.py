@@ -1,8 +1,9 @@
-"""Do all members hold the same data? The leader compares digests every few seconds (RC-74).
+"""Verifies that all members have the same data by comparing digests every few seconds (RC-74).
 
-It takes an index that it applied a while ago, so that members which keep up have applied it too, and
-asks each for its digest there. Whoever differs from a majority of the voters stops and says so, be it
-the leader itself. Without a majority on either side nobody can tell who is right: then it is an alarm.
+The leader picks an index that it applied one interval ago, so that healthy members have applied it too,
+and requests each member's digest at that index. A member that differs from a majority of the voters
+stops with an error, even if it is the leader. If no digest has a majority, the correct one is unknown,
+so the leader only raises an alarm.
 """
 
 from __future__ import annotations
@@ -19,21 +20,20 @@ from kvnode.replica.state.applier import Applier
 
 
 class Comparison:
-    """Asks while this member leads; answers always."""
+    """Compares digests while this node is the leader, and serves its own digest in any role."""
 
     def __init__(self, node: Node, applier: Applier) -> None:
-        """Nothing is under way."""
         self._node = node
         self._applier = applier
         self._next_at = 0.0
         self._index = 0
-        """Applied here when the last round began; the next one asks for it."""
+        """The applied index at the start of the previous round, which the next round compares."""
         self._open = 0
         self.alarm = ""
-        """Members differ and nobody knows who is right: a sentence for an operator, else empty."""
+        """A message for the operator if members differ and no digest has a majority. Otherwise empty."""
 
     def run(self, now: float) -> None:
-        """One round, when it is time; called about once a second."""
+        """Start a comparison round if one is due. Called about once a second."""
         node = self._node
         if not node.is_leader or self._applier.is_replacing_store:
             self._index = 0
@@ -44,27 +44,27 @@ class Comparison:
         index, self._index = self._index, node.store.applied_index
         own = node.store.digest_at(index) if index else None
         if own is not None:
-            self._ask(index, own)
+            self._request_digests(index, own)
 
-    def _ask(self, index: int, own: str) -> None:
+    def _request_digests(self, index: int, own: str) -> None:
         node = self._node
         membership = node.raft.membership
         digests = {node.raft.id: own}
         others = [member for member in membership.nodes() if member != node.raft.id]
         self._open = len(others)
 
-        def answered(member: NodeId, value: Any, error: KvnodeError | None) -> None:
+        def on_response(member: NodeId, value: Any, error: KvnodeError | None) -> None:
             self._open -= 1
             if error is None and isinstance(value, str) and value:
                 digests[member] = value
             if not self._open and not node.stopped and node.is_leader:
-                self._judge(index, digests, membership.voters)
+                self._compare(index, digests, membership.voters)
 
         timeout = node.settings.compare_interval_s
         for member in others:
-            node.transport.request(member, "digest", index, timeout, partial(answered, member))
+            node.transport.request(member, "digest", index, timeout, partial(on_response, member))
 
-    def _judge(self, index: int, digests: dict[NodeId, str], voters: frozenset[NodeId]) -> None:
+    def _compare(self, index: int, digests: dict[NodeId, str], voters: frozenset[NodeId]) -> None:
         node = self._node
         if len(set(digests.values())) == 1:
             self.alarm = ""
@@ -90,12 +90,12 @@ class Comparison:
             self._stop(index)
 
     def serve_digest(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """Another node asks for this one's digest at an index; empty: it is not known any more."""
+        """Respond with this node's digest at an index, or an empty string if it is not available."""
         index = payload if type(payload) is int else -1
         done(self._node.store.digest_at(index) or "", None)
 
     def serve_diverged(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """The leader says what a majority holds: stop if this node does not hold the same."""
+        """Stop this node if its digest differs from the majority digest that the leader reports."""
         node = self._node
         match payload:
             case [int(index), str(digest)] if sender.node_id == node.raft.leader_id:
@@ -109,6 +109,6 @@ class Comparison:
     def _stop(self, index: int) -> None:
         self._node.fail(
             StateDiverged(
-                f"this node's data at index {index} is not what a majority of the voters holds"
+                f"this node's data at index {index} differs from that of a majority of the voters"
             )
         )

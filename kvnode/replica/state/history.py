@@ -1,8 +1,8 @@
-"""Keeps the window of history within its bounds: the leader's part.
+"""The leader keeps the change history within its limits.
 
-Every node records changes as it applies them; what is forgotten, and whether anything is recorded at
-all, is decided by whoever leads, by its own settings, and said through the log (``TrimHistory``). So all
-nodes hold the same window, and a feed that moves to another node finds what it needs.
+Every node records changes as it applies them. The leader alone decides, from its own settings, what to
+trim and whether to record at all, and replicates that decision (``TrimHistory``). All nodes therefore
+retain the same window, and a change feed can resume on any node.
 """
 
 from __future__ import annotations
@@ -15,23 +15,22 @@ from kvnode.store.commands.history import TrimHistory
 from kvnode.store.results import Result
 
 TRIM_AT_MOST = 1000
-"""Changes forgotten by one entry, so that applying it stays short."""
+"""Maximum number of changes trimmed per entry, so that the entry is quick to apply."""
 
 SLACK_SHIFT = 4
-"""It may grow by a sixteenth above its bounds before it is cut: a few larger entries, not many small."""
+"""The history may exceed its limits by 1/16 before it is trimmed, so that there are fewer, larger trims."""
 
 
 class HistoryKeeper:
-    """Looks at the window of one node's store; called about every tick."""
+    """Proposes ``TrimHistory`` when the history exceeds its limits or its settings have changed."""
 
     def __init__(self, node: Node, intake: Intake) -> None:
-        """Nothing is on its way."""
         self._node = node
         self._intake = intake
         self._proposed = False
 
     def look(self) -> None:
-        """Propose to trim, if this node leads and it is time."""
+        """On the leader, propose a trim if one is needed. Called on every tick."""
         node = self._node
         if self._proposed or node.raft.role is not Role.LEADER or node.raft.is_transferring:
             return
@@ -43,13 +42,13 @@ class HistoryKeeper:
     def _done(self, result: Result | None, _error: KvnodeError | None) -> None:
         self._proposed = False
         if result is not None:
-            self.look()  # there may be more to forget; else the next look tries again
+            self.look()  # more may need trimming; after a failure, the next tick retries
 
     def _needed(self) -> TrimHistory | None:
         node = self._node
         meta, settings = node.store.meta, node.settings
         rows_max, bytes_max = settings.history_entries_max, settings.history_bytes_max
-        # On a volume that is nearly full, what was deleted must give its space back.
+        # On a nearly full volume, deletes must free their space, so the history is turned off.
         recording = bool(rows_max and bytes_max and not node.write_refusal)
         if not recording:
             rows_max = bytes_max = 0

@@ -1,6 +1,4 @@
-"""Housekeeping: flushing the store, compacting the log, reaping tombstones, trimming history,
-forgetting idempotency keys.
-"""
+"""Periodic cleanup: log compaction, old tombstones and idempotency keys, and abandoned restores."""
 
 from __future__ import annotations
 
@@ -19,15 +17,16 @@ from kvnode.store.commands.kv import ReapTombstones
 from kvnode.store.commands.restore import Note, RestoreDrop
 
 REAP_AT_MOST = 1000
-"""Tombstones, or idempotency keys, forgotten by one entry, so that applying it stays short."""
+"""Maximum number of tombstones or idempotency keys reaped per entry, so that it is quick to apply."""
 
 HOLD_FACTOR = 4
-"""A stream to a follower holds compaction back only while the log is below so many times its bounds:
-what is retained is in memory (RC-39, RC-67)."""
+"""A snapshot stream delays compaction only until the log reaches this multiple of its limits, because
+the retained log is kept in memory (RC-39, RC-67).
+"""
 
 
 class _Reaper:
-    """Has one kind of rows forgotten once they are old, by this leader's own clock."""
+    """Decides when rows of one type are old enough to be reaped, by this leader's clock."""
 
     def __init__(
         self,
@@ -35,23 +34,24 @@ class _Reaper:
         interval_s: float,
         command: type[ReapTombstones | ReapIdempotencyKeys],
     ) -> None:
-        """``command`` forgets rows that are older than ``age_s``; about every ``interval_s`` some are."""
+        """About every ``interval_s``, produce a ``command`` that reaps rows older than ``age_s``."""
         self._age_s = age_s
         self._interval_s = interval_s
         self._command = command
         self._marks: deque[tuple[float, int]] = deque()
-        """Which index was applied at which time."""
+        """Samples of (time, applied index), oldest first."""
 
     def clear(self) -> None:
-        """Nothing is known to be old."""
+        """Discard the samples, so that all rows count as new."""
         self._marks.clear()
 
     def due(
         self, now: float, applied: int, find_bound: Callable[[int, int], int]
     ) -> ReapTombstones | ReapIdempotencyKeys | None:
-        """Return what to propose, if anything is old enough.
+        """Return the command to propose, or None if no row is old enough.
 
-        ``find_bound`` says up to which index there are so many rows at most.
+        ``find_bound(index, count)`` returns an index, up to ``index``, that covers at most ``count``
+        rows.
         """
         marks = self._marks
         if not marks or now - marks[-1][0] >= self._interval_s:
@@ -61,17 +61,16 @@ class _Reaper:
             old = marks.popleft()[1]
         bound = find_bound(old, REAP_AT_MOST) if old else 0
         if 0 < bound < old:
-            marks.appendleft((now - self._age_s, old))  # there is more
+            marks.appendleft((now - self._age_s, old))  # more rows remain for the next round
         return self._command(bound) if bound else None
 
 
 class Upkeep:
-    """Looks after one node's log and store; called about once a second."""
+    """Runs the periodic cleanup of one node's log and store."""
 
     def __init__(
         self, node: Node, intake: Intake, applier: Applier, sender: SnapshotSender
     ) -> None:
-        """Start with nothing known to be flushed but what the log's base proves."""
         self._node = node
         self._intake = intake
         self._applier = applier
@@ -84,10 +83,10 @@ class Upkeep:
         window_s = settings.idempotency_window_s
         self._idempotency_keys = _Reaper(window_s, window_s / 20, ReapIdempotencyKeys)
         self._staging: tuple[float, Note] | None = None
-        """What is staged for a restore, and since when it is the same."""
+        """When the progress of the staged restore last changed, and that progress."""
 
     def run(self, now: float) -> None:
-        """One round."""
+        """Run one round of cleanup. Called about once a second."""
         self._compact(now)
         if self._node.raft.role is Role.LEADER:
             store = self._node.store
@@ -105,12 +104,12 @@ class Upkeep:
             self._staging = None
 
     def is_overloaded(self) -> bool:
-        """Whether so much waits to be applied that no more may be proposed."""
+        """Whether the apply backlog is too large for further proposals."""
         return self._applier.is_busy and self.log_is_crowded
 
     @property
     def log_is_crowded(self) -> bool:
-        """Whether far more of the log is retained than there should be."""
+        """Whether the log exceeds ``HOLD_FACTOR`` times its limits."""
         log, settings = self._node.raft.log, self._node.settings
         return (
             log.last_index - log.base.index > HOLD_FACTOR * settings.log_entries_max
@@ -118,7 +117,7 @@ class Upkeep:
         )
 
     def _compact(self, now: float) -> None:
-        """Drop the older half of an outgrown log, after the store has flushed that far (RC-10, RC-39)."""
+        """Compact the older half of an oversized log, after flushing the store that far (RC-10, RC-39)."""
         node = self._node
         log, settings = node.raft.log, node.settings
         count = log.last_index - log.base.index
@@ -153,7 +152,7 @@ class Upkeep:
         node.trace("log_compacted", {"term": node.raft.term, "index": base.index})
 
     def _drop_staging(self, now: float) -> None:
-        """Propose to give up a restore that nobody goes on with: whoever began it is gone."""
+        """Propose to drop a staged restore that makes no progress, because its client is gone."""
         node = self._node
         note = node.store.staging()
         if note is None:
