@@ -1,7 +1,7 @@
-# The whole project by a handful of words. `make` alone lists them.
+# Run `make` without arguments to list the targets.
 #
-# Python packages come from pyproject.toml alone, into ./.venv; they are installed again only when
-# what pyproject.toml asks for has changed, so every target works offline after its first run.
+# Python packages are declared in pyproject.toml and installed into ./.venv. They are reinstalled only when
+# the requirements change, so every target works offline after its first run.
 
 PYTHON ?= python3
 VENV := .venv
@@ -13,7 +13,7 @@ PEER_PORT ?= 8300
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
 
-# Where this is set, each of the tests' processes would compile pytest's plug-ins again.
+# With this variable set, every test process would recompile pytest's plugins.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up down status logs check test bench format docs install install-dev system-packages tools
@@ -21,16 +21,16 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
 
-install: ## make .venv with what kvnode needs
+install: ## create .venv with kvnode and its dependencies
 	@$(PYTHON) scripts/install.py $(VENV)
 
-install-dev: ## the same with what the tests need
+install-dev: ## also install the development and test dependencies
 	@$(PYTHON) scripts/install.py $(VENV) dev
 
-system-packages: ## programs that some tests and benchmarks use (root: installs them)
+system-packages: ## install the system packages that tests and benchmarks use (needs root)
 	@sh scripts/system-packages.sh
 
-tools: install-dev ## what some tests run: helm, kubectl, promtool, Consul and its clients; into .cache
+tools: install-dev ## download helm, kubectl, promtool, Consul and its clients into .cache
 	@$(BIN)/python scripts/fetch_tools.py
 	@$(BIN)/python scripts/fetch_clients.py
 
@@ -38,17 +38,17 @@ up: install ## start NODES=3 nodes in the background on DATA=data, wait for a le
 	@$(BIN)/kvnode dev --detach --nodes $(NODES) --data-dir $(DATA) --http-port $(HTTP_PORT) --peer-port $(PEER_PORT)
 	@echo '`make status`, `make logs`, `make down`' >&2
 
-down: ## stop what `make up` started; the data stay
+down: ## stop the nodes and keep their data
 	@if [ -x $(BIN)/kvnode ]; then $(BIN)/kvnode dev stop --data-dir $(DATA); else echo "nothing was started"; fi
 
-status: install ## who leads, who follows
+status: install ## show the role of each node
 	@$(BIN)/kvnode dev status --data-dir $(DATA)
 
-logs: ## follow the logs of what `make up` started
+logs: ## follow the logs of the nodes
 	@tail -n 20 -F $(DATA)/*.log
 
-# Workers begin with neighbouring tests, which share servers and rendered charts, and take over from each other.
-# There is one more than cores: some tests wait for a clock or a disk.
+# With work stealing, each worker starts with adjacent tests, which share servers and rendered charts.
+# There is one more worker than cores, because some tests wait for a timer or the disk.
 QUICK_TESTS = $(BIN)/pytest -q -n $$(($$(getconf _NPROCESSORS_ONLN) + 1)) --dist worksteal $(PYTEST_ARGS)
 
 check: install-dev ## lint, types, import rules and the quick tests
@@ -64,64 +64,65 @@ lint: install-dev ## lint, format, types and import rules
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-# On a busy machine a time limit may be missed by chance: such a test runs once more, and is listed at the end.
-# Every other failure counts at once.
-TIME_LIMITS_AGAIN = --reruns 1 --only-rerun '^TimeoutError' --only-rerun '^Failed: Timeout' -r fER
+# A test may time out by chance on a busy machine, so it is rerun once and listed in the summary.
+# Other failures are never retried.
+RERUN_TIMEOUTS = --reruns 1 --only-rerun '^TimeoutError' --only-rerun '^Failed: Timeout' -r fER
 
 # Five times as many random examples as in a quick run.
-WHOLE = --hypothesis-profile whole $(TIME_LIMITS_AGAIN)
+WHOLE = --hypothesis-profile whole $(RERUN_TIMEOUTS)
 
-test: install-dev system-packages tools ## everything: checks, then all tests with real processes and faults
+test: install-dev system-packages tools ## run the linters and all tests, including simulation and fault injection
 	@$(MAKE) --no-print-directory -j 2 lint lowest
 	$(QUICK_TESTS) $(WHOLE)
 	@$(MAKE) --no-print-directory test-lowest
 	scripts/long_tests.sh $(WHOLE) $(PYTEST_ARGS)
 
 LOWEST := .cache/venv-lowest
-# Together they use every dependency.
+# Together, these tests exercise every dependency.
 USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py bench/test_load.py \
 	discovery acl/test_login.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py test_logs.py)
 .PHONY: lowest test-lowest
 lowest: # installing takes one core, as lint does: `make test` runs them side by side
 	@$(PYTHON) scripts/install.py --lowest $(LOWEST) test
 
-test-lowest: lowest ## quick tests of whatever uses a dependency, with the lowest versions that pyproject.toml allows
+test-lowest: lowest ## test with the lowest dependency versions that pyproject.toml allows
 	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(USING) $(PYTEST_ARGS)
 
 .PHONY: compiled
-compiled: install-dev ## kvnode compiled, as in a release, into .cache/compiled (needs a C compiler)
+compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (needs a C compiler)
 	@$(BIN)/python scripts/compile.py .cache/compiled
 	@echo 'PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 runs it' >&2
 
 SOAK_MINUTES ?= 60
 .PHONY: soak
-soak: install-dev ## fresh seeds of the simulator on all cores for SOAK_MINUTES=60, up to the third failure
+soak: install-dev ## simulate random seeds on all cores for SOAK_MINUTES=60, or until three fail
 	$(BIN)/python -m tests.simulation.soak --minutes $(SOAK_MINUTES)
 
 .PHONY: test-kubernetes
-test-kubernetes: install-dev system-packages tools ## the chart on a real Kubernetes 1.20, built once from the distribution's source (root)
+test-kubernetes: install-dev system-packages tools ## test the chart on Kubernetes 1.20, built once from Debian's source (needs root)
 	@sh scripts/build_kubernetes.sh
 	KVNODE_TEST_KUBERNETES=1 $(BIN)/pytest -v -m "" tests/deployment/test_real_cluster.py $(PYTEST_ARGS)
 
-bench: compiled system-packages ## the benchmarks, of kvnode as it is released: compiled
+bench: compiled system-packages ## benchmark the compiled build
 	PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python benchmarks/run.py $(BENCH_ARGS)
 
 SBOM := .cache/venv-sbom
 .PHONY: sbom
-sbom: ## every Python package in the container image, with version and hash, as CycloneDX JSON
+sbom: ## list the image's Python packages, with versions and hashes, as CycloneDX JSON
 	@test -x $(SBOM)/bin/cyclonedx-py || { $(PYTHON) -m venv $(SBOM) && $(SBOM)/bin/pip install -q 'cyclonedx-bom>=7,<8' >&2; }
 	@$(SBOM)/bin/cyclonedx-py requirements docker/requirements.txt --of JSON
 
 .PHONY: editor
-editor: ## bundle the web page's editor again, after a change in packages/editor (needs Node.js; kvnode does not)
+editor: ## rebuild the web UI's editor bundle from packages/editor (needs Node.js)
 	cd packages/editor && npm ci --ignore-scripts --no-audit --no-fund && node bundle.js
 
-format: install-dev ## put the source in order
+format: install-dev ## sort imports and format the code
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 
-docs: install-dev ## write docs/reference/settings.md, docs/reference/routes.md and the chart's README again, and what is new into the lists of all interfaces
+docs: install-dev ## regenerate the reference pages, the chart's README and schema, and the interface lists
 	$(BIN)/python -m kvnode.config.documentation > docs/reference/settings.md
 	$(BIN)/python -m kvnode.http.documentation > docs/reference/routes.md
 	$(BIN)/python scripts/chart_docs.py
 	$(BIN)/python -m tests.upgrades.interface
+	$(BIN)/python scripts/metrics_docs.py

@@ -1,13 +1,7 @@
-"""Write a version into every file that names it: ``python scripts/set_version.py 0.2.0``.
+"""Write a version into every file that names it: ``python scripts/set_version.py 0.3.0``.
 
-Versions follow Semantic Versioning; between two releases the next one's has ``-dev`` behind it. A release is:
-
-1. a heading with version and date in CHANGELOG.md, for what was under "Unreleased";
-2. this script, a commit, a tag ``v0.2.0``;
-3. the release's archive, volumes and interface, which later versions are held to:
-   ``tests/upgrades/releases/README.md``, ``tests/upgrades/volumes/README.md``,
-   ``python -m tests.upgrades.interface 0.2.0``;
-4. this script with the next version, such as ``0.3.0-dev``.
+Between releases, the version is that of the next release followed by ``-dev``. CONTRIBUTING.md lists the steps
+of a release.
 """
 
 from __future__ import annotations
@@ -21,6 +15,7 @@ PLACES = (
     "kvnode/__init__.py",
     "Dockerfile",
     "docs/operations/kubernetes.md",
+    "docs/tutorials/kubernetes.md",
     "scripts/chart_docs.py",
     "helm/kvnode/Chart.yaml",
     "helm/kvnode/README.md",

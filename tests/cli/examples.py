@@ -19,7 +19,7 @@ _FOR_A_SHELL: Final = frozenset("|&;<>()$`\\*~\n")
 
 
 class Ended(NamedTuple):
-    """What became of a command."""
+    """The exit code and output of a command."""
 
     code: int
     stdout: str
@@ -29,8 +29,9 @@ class Ended(NamedTuple):
 def run_example(
     command: str, environment: Mapping[str, str], folder: Path, typed: str = ""
 ) -> Ended:
-    """Run a command in a folder. Only kvnode alone, without pipes and the like, needs no process for that."""
-    if command.startswith("kvnode ") and _FOR_A_SHELL.isdisjoint(command):
+    """Run a command in a folder. A plain kvnode command runs in this process, which is faster."""
+    starts_child = command.startswith(("kvnode exec ", "kvnode lock "))
+    if command.startswith("kvnode ") and _FOR_A_SHELL.isdisjoint(command) and not starts_child:
         words = shlex.split(command, comments=True)[1:]
         with pytest.MonkeyPatch.context() as patch:
             patch.chdir(folder)

@@ -46,6 +46,15 @@ def test_examples_run(address: str, page: str) -> None:
         kv.delete_tree("")
 
 
+def test_leader_election_tutorial_runs(address: str) -> None:
+    page = "docs/tutorials/leader-election.md"
+    program = re.sub(r"http://localhost:850\d", f"http://{address}", example(page))
+    exec(compile(program, page, "exec", dont_inherit=True), {"print": lambda *_: None})
+    with SyncKvnodeClient(address) as kv:
+        assert kv.get("jobs/last-run").value == b"done"
+        kv.delete_tree("jobs/")
+
+
 @pytest.mark.slow
 def test_examples_are_typed(tmp_path: Path) -> None:
     for number, page in enumerate(("README.md", "docs/reference/python.md")):
