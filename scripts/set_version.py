@@ -1,7 +1,7 @@
 """Write a version into every file that names it: ``python scripts/set_version.py 0.3.0``.
 
-Between releases, the version is that of the next release followed by ``-dev``. CONTRIBUTING.md lists the steps
-of a release.
+Between releases, the version is that of the next release followed by ``-dev``. CONTRIBUTING.md lists the
+steps of a release.
 """
 
 from __future__ import annotations
