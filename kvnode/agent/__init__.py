@@ -1,20 +1,20 @@
-"""The process of one node: builds every part, starts them in order, stops them in reverse.
+"""The process of one node: builds every component, starts them in order and stops them in reverse.
 
-``main.py`` starts the process, ``agent.py`` is the list of parts, and ``process.py`` takes signals and
-ends the process. ``settings.py`` works out what depends on this machine. The other files are the tasks
-of the process itself, beside those of the cluster:
+``main`` starts the process, ``agent`` wires the components together, and ``process`` handles signals
+and fatal errors. ``settings`` derives the values that depend on the machine. The other modules are
+tasks of the local process that take no part in consensus:
 
-- at the start: whether this node may bootstrap a cluster (``bootstrap``), whether damaged data may be set
-  aside (``heal_corruption``), how many files may be open (``file_limit``), answers to health probes while
-  data is being read (``startup_probe``), space on a volume that was full (``waiting_for_room``);
-- while it runs: free disk space (``disk_space``), certificates and the peer secret (``security``), this
-  node's entry in the catalog (``catalog_entry``), services and checks of configuration files
-  (``configured_services``), health checks of its services (``health_checks``), the label of the leader's pod
-  (``leader_label``), Services of Kubernetes (``kubernetes_services``), a second process on the same directory
-  (``takeover``), long turns of the event loop (``loop_monitor``), ``metrics``;
-- when it must stop: what the operator can do about it (``advice``).
+- At startup: ``bootstrap`` decides whether the node may bootstrap a cluster, ``heal_corruption``
+  quarantines corrupt data, ``file_limit`` divides the file descriptors, ``startup_probe`` serves health
+  probes while data is opened, and ``wait_for_space`` waits for a full volume.
+- While the node runs: ``disk_space``, ``security`` (certificates and the peer secret), ``acl_gaps``,
+  ``catalog_entry``, ``configured_services``, ``health_checks``, ``leader_label``,
+  ``kubernetes_services``, ``change_times``, ``takeover``, ``quarantine_cleanup``, ``loop_monitor`` and
+  ``metrics``.
+- After a failure: ``advice`` explains fatal errors, and ``disaster_recovery`` implements ``kvnode
+  operator recover``.
 
-Each part gets what it needs by its constructor. None of them knows ``agent.py`` or takes part in consensus.
+Each component receives its dependencies through its constructor, and none of them imports ``agent``.
 """
 
 from kvnode.agent.main import run_agent

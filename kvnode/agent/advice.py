@@ -1,4 +1,4 @@
-"""What an operator can do about an error that stopped the node."""
+"""Instructions for the operator after an error that stopped the node."""
 
 from __future__ import annotations
 
@@ -22,45 +22,45 @@ from kvnode.errors import (
 
 
 def _is_forbidden(error: MustStop) -> bool:
-    """Whether the process lacks a permission, so that nothing is wrong with the disk."""
+    """Whether the error is a missing permission or a read-only mount, rather than a failing disk."""
     cause = error.__cause__
     return isinstance(cause, OSError) and cause.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
 
 
 def advice(error: MustStop, config: Config) -> str:
-    """Tell the operator what to do about an error that stopped the node."""
+    """Return the instructions that are logged with a fatal error."""
     match error:
         case DiskFull():
             return (
-                f"make room on the volume of {config.data_dir}, or give it a larger one. A node that was "
-                "running waits for that, else start it again: what it had confirmed is read back and checked"
+                f"free space on the volume of {config.data_dir}, or grow it. A node that was running "
+                "resumes by itself; otherwise start it again. It verifies its data at startup"
             )
         case DiskFailed() if _is_forbidden(error):
             return (
-                f"let user {os.geteuid()} and group {os.getegid()} read and write everything in "
+                f"give user {os.geteuid()} and group {os.getegid()} read and write access to "
                 f"{config.data_dir} (chown -R; in Kubernetes securityContext.fsGroup, on NFS the owner of "
                 "the exported folder), and mount it writable; then start the node again"
             )
         case DiskFailed():
             return (
-                f"check the volume of {config.data_dir} (space, kernel log), then start the node again: "
-                "what it had confirmed is read back and checked"
+                f"check the volume of {config.data_dir} (free space, kernel log), then start the node "
+                "again. It verifies its data at startup"
             )
         case CorruptLog():
             return (
-                "while the other nodes have a leader: start this node with --heal-corruption; it sets its "
-                f"data aside inside {config.data_dir}, joins as a new member and copies them anew. "
-                "Otherwise keep the files: they may be all there is"
+                "if the other nodes have a leader, start this node with --heal-corruption. It quarantines "
+                f"its data inside {config.data_dir}, joins as a new member and copies the data again. "
+                "Otherwise keep the files, because they may be the only copy"
             )
         case DirectoryInUse():
             return f"stop the other process, or give this one a --data-dir other than {config.data_dir}"
         case DirectoryTooNew() | VersionTooOld():
             return (
-                "start the version of kvnode here that the other nodes run: the cluster uses what this one "
-                "does not understand, and there is no way back"
+                "start the version of kvnode that the other nodes run. The cluster uses features that this "
+                "version lacks, and the upgrade can no longer be rolled back"
             )
         case ForeignDirectory():
-            return "give the directory's own --node-name, or another --data-dir"
+            return "use the --node-name that the directory belongs to, or another --data-dir"
         case ClusterReplaced():
             return (
                 f"to join the recovered cluster, move the contents of {config.data_dir} elsewhere (in "
@@ -70,9 +70,11 @@ def advice(error: MustStop, config: Config) -> str:
         case RecoveryUnfinished():
             return f"run kvnode operator recover --data-dir {config.data_dir} again, then start the node"
         case Removed():
-            return "nothing to do: started again, it sets its data aside and joins as a new member"
+            return (
+                "none needed; if restarted, the node quarantines its data and joins as a new member"
+            )
         case _:
             return (
-                f"this is a fault in kvnode: keep the logs and a copy of {config.data_dir} for a report; "
+                f"this is a bug in kvnode: keep the logs and a copy of {config.data_dir} for a report; "
                 "the node may be started again"
             )

@@ -1,7 +1,4 @@
-"""One node: builds every part, starts them in order, stops them in reverse.
-
-``Agent.run`` is the list of parts. ``main`` starts the process, and ``process`` ends it.
-"""
+"""Builds the components of one node, starts them in order and stops them in reverse."""
 
 from __future__ import annotations
 
@@ -87,7 +84,7 @@ class Agent:
         read_again: Callable[[], Loaded],
         definitions: Sequence[Definition] = (),
     ) -> None:
-        """Nothing is opened yet.
+        """Store the configuration. Nothing is opened until ``run``.
 
         Raises:
             BadRequest: A value of ``--retry-join`` is not an address.
@@ -95,20 +92,20 @@ class Agent:
         self._config = config
         self._discovery = discovery(config)
         self._logs = logs
-        self._read_again = read_again
+        self._reload_config = read_again
         self._definitions = definitions
         self._services: ConfiguredServices | None = None
         self._process = process
         self._replica: Replica | None = None
         self._data_dir: DataDir | None = None
         self._leaving = False
-        """Asked to leave the cluster for good."""
+        """Whether the node was told to leave the cluster permanently."""
         self._security: Security | None = None
         self._reloads: set[asyncio.Task[None]] = set()
-        """Under way: the loop itself keeps no reference to a task."""
+        """The running reload tasks. The event loop keeps only weak references to tasks."""
 
     async def run(self) -> int:  # noqa: PLR0915  # a list of parts, read from top to bottom
-        """Build, start, wait, stop; return the exit code.
+        """Run the node until it is told to stop, and return the exit code.
 
         Raises:
             MustStop: The data directory cannot be used.
@@ -136,7 +133,7 @@ class Agent:
             expect, ruled_out = self._decide_bootstrap(data_dir)
 
             worker = ThreadWorker(loop)
-            parts.callback(worker.close)  # idempotent: this is for a start that fails half-way
+            parts.callback(worker.close)  # idempotent; covers a startup that fails halfway
             if not data_dir.is_locked:
                 watch = watch_epoch(data_dir, self._process.fail)
                 await parts.enter_async_context(background(watch, "epoch"))
@@ -194,7 +191,7 @@ class Agent:
                 identity=data_dir.identity_store(worker),
                 recovered=recovered,
                 journal=journal,
-                engines=RocksEngineFactory(Path(data_dir.state_path), config, self._state_damaged),
+                engines=RocksEngineFactory(Path(data_dir.state_path), config, self._on_corruption),
                 snapshots=snapshots,
                 worker=worker,
                 transport=transport,
@@ -234,8 +231,8 @@ class Agent:
             parts.callback(space.stop)
             self._replica = replica
             self._logs.name_of = partial(_name_of, replica)
-            turns = LoopMonitor()
-            parts.callback(turns.close)
+            stall_monitor = LoopMonitor()
+            parts.callback(stall_monitor.close)
             times = ChangeTimes(replica)
             gaps = AclGaps(config, lambda: security.secrets, lambda: replica.status().members)
 
@@ -263,7 +260,7 @@ class Agent:
                             lambda: {"log": replica.raft.log.bytes, **_engine_of(replica).memory()}
                         ),
                         TransportCollector(transport.metrics),
-                        turns,
+                        stall_monitor,
                         security,
                         gaps,
                     ),
@@ -277,7 +274,7 @@ class Agent:
             await parts.enter_async_context(background(security.watch(), "certificates"))
             await self._start(replica, transport, http)
             await self._start_dns(replica, http, parts)
-            turns.start()  # not before: a start may take long, and nobody is answered yet
+            stall_monitor.start()  # not earlier: startup may block the loop, but serves no client yet
             await parts.enter_async_context(background(times.run(), "times of changes"))
             await parts.enter_async_context(background(gaps.run(), "ACL gaps"))
             checks = CheckRunner(replica, config.node_name)
@@ -287,7 +284,9 @@ class Agent:
                 replica, config.node_name, data_dir.path, self._definitions
             )
             await parts.enter_async_context(background(services.run(), "configured services"))
-            old_data = OldData(data_dir.path, config.old_data_keep_s, lambda: _is_complete(replica))
+            old_data = OldData(
+                data_dir.path, config.old_data_keep_s, lambda: _is_caught_up(replica)
+            )
             await parts.enter_async_context(background(old_data.run(), "old data"))
             if config.node_meta or config.node_id:
                 entry = CatalogEntry(replica, config.node_name, config.node_meta, config.node_id)
@@ -299,12 +298,12 @@ class Agent:
                 copies = KubernetesServices(api, replica)
                 await parts.enter_async_context(background(copies.run(), "kubernetes services"))
             await self._process.stop.wait()
-            await self._hand_over(replica, http)
+            await self._shut_down(replica, http)
         _LOG.info("node_stopped")
         return 0
 
     def _decide_bootstrap(self, data_dir: DataDir) -> tuple[int, str]:
-        """Return what ``decide_bootstrap`` says; log it, and what else the directory has to tell."""
+        """Call ``decide_bootstrap``, and log its decision and the data directory's warnings."""
         expect, ruled_out = decide_bootstrap(
             self._config, os.environ, socket.gethostname(), set_aside=not data_dir.may_found
         )
@@ -317,7 +316,9 @@ class Agent:
         return expect, ruled_out
 
     async def heal(self, error: CorruptLog) -> bool:
-        """After ``run`` raised: set the damaged data aside if that is safe. A signal ends the attempt."""
+        """Quarantine corrupt data after ``run`` has failed, if that is safe. A signal cancels the
+        attempt.
+        """
         work = asyncio.create_task(heal(self._config, error), name="heal")
         stop = asyncio.create_task(self._process.stop.wait(), name="stop")
         await asyncio.wait((work, stop), return_when=asyncio.FIRST_COMPLETED)
@@ -328,17 +329,18 @@ class Agent:
         return not work.cancelled() and work.result()
 
     async def _start(self, replica: Replica, transport: TcpTransport, http: HttpServer) -> None:
-        """Listen for clients first: the HTTP address that peers are told must answer already."""
+        """Start the HTTP server before the transport, because peers learn its address in the handshake."""
         config = self._config
         if config.http_port >= 0:
-            with _naming("--http-port", config.client, config.http_port):
+            with _listen_errors("--http-port", config.client, config.http_port):
                 await http.start(config.client, config.http_port)
             address = http_address(config, http.port)
             transport.hello = transport.hello._replace(http_address=address)
-        with _naming("--peer-port", config.bind, config.peer_port):
+        with _listen_errors("--peer-port", config.bind, config.peer_port):
             await transport.start()
         replica.start()
-        # All objects made so far live as long as the process: the garbage collector can skip them.
+        # All objects created so far live as long as the process, so the garbage collector can skip
+        # them.
         gc.collect()
         gc.freeze()
         _LOG.info(
@@ -354,7 +356,7 @@ class Agent:
         )
 
     async def _start_dns(self, replica: Replica, http: HttpServer, parts: AsyncExitStack) -> None:
-        """Listen for DNS questions. The node does without where that fails: others may have the port."""
+        """Start the DNS server. If its port is in use, the node logs a warning and runs without DNS."""
         config = self._config
         if config.dns_port < 0:
             return
@@ -362,15 +364,15 @@ class Agent:
         try:
             dns = DnsServer(replica, DnsSettings.of(config), http.public_store)
             parts.push_async_callback(dns.close)
-            with _naming("--dns-port", host, config.dns_port):
+            with _listen_errors("--dns-port", host, config.dns_port):
                 await dns.start(host, config.dns_port)
         except (OSError, ValueError) as error:
             _LOG.warning("dns_not_served", reason=str(error))
         else:
             _LOG.info("dns_served", port=dns.port, domain=config.dns_domain)
 
-    async def _hand_over(self, replica: Replica, http: HttpServer) -> None:
-        """Hand leadership over and answer whoever has asked, within a time limit."""
+    async def _shut_down(self, replica: Replica, http: HttpServer) -> None:
+        """Transfer leadership and complete the open requests, within the shutdown timeout."""
         _LOG.info("node_stopping", role=replica.status().role.value)
         config, stopped = self._config, asyncio.Event()
         patient = self._process.is_patient
@@ -393,10 +395,10 @@ class Agent:
             _LOG.warning("hand_over_timed_out", after_s=limit)
         await asyncio.gather(*closed)
 
-    # -- what the parts ask for ---------------------------------------------------------------------
+    # -- callbacks for the components ---------------------------------------------------------------
 
     def _notes(self) -> dict[str, str]:
-        """Return notes for the readiness page: DNS may fail long before anything else shows it."""
+        """Return notes for the readiness report, where a failing discovery shows before it does harm."""
         failed = self._discovery.failed
         return {"discovery": self._discovery.problem} if failed else {}
 
@@ -406,9 +408,9 @@ class Agent:
         task.add_done_callback(self._reloads.discard)
 
     async def _reload(self) -> None:
-        """Read again: the log level, the log file by its name, certificates, secret, services and checks."""
+        """Reload the log level, the log file, certificates, the peer secret, services and checks."""
         try:
-            loaded = self._read_again()
+            loaded = self._reload_config()
         except SettingError as error:
             _LOG.error("reload_refused", error=str(error))
             return
@@ -421,36 +423,33 @@ class Agent:
         _LOG.info("settings_reloaded", log_level=loaded.config.log_level, problem=problem)
 
     async def _leave(self) -> None:
-        """Leave the cluster for good, then stop; a cluster of one just stops."""
+        """Leave the cluster permanently, then stop. A single-node cluster only stops."""
         self._leaving = True
         self._process.stop.set()
 
-    def _state_damaged(self, error: CorruptLog) -> None:
-        """A damaged part of the state was read, in any thread.
+    def _on_corruption(self, error: CorruptLog) -> None:
+        """Stop the node because the storage engine read corrupt data. Any thread may call this.
 
-        The next start would not notice the damage, so it is recorded first (RC-71).
+        The next startup might not detect the corruption, so it is recorded first (RC-71).
         """
         assert self._data_dir is not None, "opened before the engine"
         self._data_dir.mark_damaged(error)
         with suppress(RuntimeError):  # the loop is closed: the node has stopped already
-            self._loop.call_soon_threadsafe(self._stop_damaged, error)
+            self._loop.call_soon_threadsafe(self._fail_corrupt, error)
 
-    def _stop_damaged(self, error: CorruptLog) -> None:
+    def _fail_corrupt(self, error: CorruptLog) -> None:
         if self._replica is not None:
             self._replica.fail(error)
 
 
 @contextmanager
-def _naming(flag: str, host: str, port: int) -> Iterator[None]:
-    """Make an error while listening name the setting to change.
-
-    Raises:
-        OSError: With the flag, the address and the system's own words.
-    """
+def _listen_errors(flag: str, host: str, port: int) -> Iterator[None]:
+    """Add the flag and the address to an ``OSError`` from binding a port."""
     try:
         yield
     except OSError as error:
-        number = error.errno or 0  # below 0: the resolver's, with a text of its own
+        # negative numbers come from the resolver, which has its own message
+        number = error.errno or 0
         why = os.strerror(number) if number > 0 else str(error)
         raise OSError(f"{flag}: cannot listen on {Address(host, port)}: {why}") from error
 
@@ -466,15 +465,15 @@ def _name_of(replica: Replica, node_id: str) -> str:
     return member.name if member is not None else ""
 
 
-def _is_complete(replica: Replica) -> bool:
-    """Whether a node has what the leader had when it joined, and gets what comes."""
+def _is_caught_up(replica: Replica) -> bool:
+    """Whether the node has a leader and has applied everything that was committed when it joined."""
     status = replica.status()
     caught_up = 0 < status.catch_up_index <= status.applied_index
     return status.state == "running" and status.leader_id is not None and caught_up
 
 
 def _lease_clock() -> Callable[[], float]:
-    """Return a monotonic clock that goes on while the machine is suspended, where there is one."""
+    """Return a monotonic clock that also advances during suspend, if the platform has one."""
     if hasattr(time, "CLOCK_BOOTTIME"):
         return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
     return time.monotonic

@@ -1,4 +1,4 @@
-"""Tasks that run as long as the node does."""
+"""Runs a background task for the lifetime of a block."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 @asynccontextmanager
 async def background(work: Coroutine[Any, Any, None], name: str) -> AsyncIterator[None]:
-    """Run ``work`` beside a block; at its end, cancel it and wait until it has ended."""
+    """Run ``work`` as a task. When the block exits, cancel the task and wait for it."""
     task = asyncio.get_running_loop().create_task(work, name=name)
     try:
         yield

@@ -1,8 +1,9 @@
-"""Decides whether this node may bootstrap a cluster at all, before any other node is asked (RC-55).
+"""Decides from local facts whether this node may bootstrap a cluster (RC-55).
 
-Pledges keep several nodes from bootstrapping two clusters at a time (decision 0006). They cannot know of a
-cluster that is down as a whole: enough new, empty nodes with ``--bootstrap-expect`` would then start a
-second one. So a node that certainly is not one of the first only joins, whatever its settings say.
+Pledges prevent two concurrent bootstraps (decision 0006), but they cannot detect an existing cluster
+whose nodes are all down. Enough empty nodes with ``--bootstrap-expect`` would then start a second
+cluster. A node that cannot be one of the initial nodes therefore only joins, regardless of its
+settings.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ class BootstrapDecision(NamedTuple):
     """Whether this node may bootstrap a cluster, and with how many others."""
 
     expect: int
-    """How many nodes bootstrap the cluster, this one included; 0: it only joins."""
+    """The number of nodes that bootstrap the cluster, including this one. 0 means that it only joins."""
     refusal: str
-    """Why ``--bootstrap-expect`` was overruled: a sentence for an operator; else empty."""
+    """The reason for overruling ``--bootstrap-expect``, for the log. Empty if it was not overruled."""
 
 
 def decide_bootstrap(
@@ -32,39 +33,39 @@ def decide_bootstrap(
     """Decide whether this node may bootstrap a cluster.
 
     Args:
-        config: Its settings.
-        environ: The process's environment; in a pod it names the API server.
-        host_name: This machine's name; in a StatefulSet, the pod's.
-        set_aside: Whether its directory holds data of an earlier incarnation.
+        config: The node's settings.
+        environ: The process environment, which shows whether the node runs in a pod.
+        host_name: The machine's name, which is the pod's name in a StatefulSet.
+        set_aside: Whether the data directory holds quarantined data of an earlier identity.
     """
     expect = config.bootstrap_expect
     if not expect:
         return BootstrapDecision(0, "")
     if config.read_replica:
-        return BootstrapDecision(0, "a read replica founds no cluster")
+        return BootstrapDecision(0, "a read replica does not bootstrap a cluster")
     if set_aside:
         return BootstrapDecision(
             0,
-            "data of an earlier incarnation were set aside here: this node only joins. To found a new "
-            "cluster, move them out of the directory",
+            "the data directory holds quarantined data, so this node only joins. To bootstrap a new "
+            "cluster, move the set-aside folders out of the directory",
         )
-    if config.dev:  # a cluster of one on purpose, in any pod
+    if config.dev:  # dev mode is a deliberate single-node cluster, in any pod
         return BootstrapDecision(expect, "")
     ordinal = _ordinal(config, environ, host_name)
     if ordinal is not None and ordinal >= config.kubernetes_first_ordinal + expect:
         first = config.kubernetes_first_ordinal
         return BootstrapDecision(
             0,
-            f"{config.node_name} is not among the {expect} pods from ordinal {first} that found the cluster: "
-            "it only joins. With spec.ordinals.start above 0, set kubernetes_first_ordinal to it",
+            f"{config.node_name} is not among the {expect} pods from ordinal {first} that bootstrap the "
+            "cluster, so it only joins. If spec.ordinals.start is above 0, set kubernetes_first_ordinal",
         )
     return BootstrapDecision(expect, "")
 
 
 def _ordinal(config: Config, environ: Mapping[str, str], host_name: str) -> int | None:
-    """Return the ordinal of this pod in its StatefulSet; None: it does not seem to be in one.
+    """Return this pod's ordinal, or None if the node does not appear to be in a StatefulSet.
 
-    Outside Kubernetes a number at the end of a name may begin anywhere and means nothing.
+    Outside Kubernetes, a number at the end of a node name has no defined meaning.
     """
     if config.kubernetes_statefulset:
         return Scale(config.kubernetes_statefulset, 0, 0).ordinal(config.node_name)

@@ -1,7 +1,7 @@
-"""Keeps this node's metadata in the catalog equal to its settings ``--node-meta`` and ``--node-id``.
+"""Keeps this node's metadata in the catalog equal to ``--node-meta`` and ``--node-id``.
 
-The leader registers every member but does not touch the metadata. So each node writes its own, and writes it
-again when somebody changed it.
+The leader registers every member but leaves its metadata alone. Each node writes its own metadata, and
+writes it again if a client changes it.
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ from kvnode.store.encoding.catalog import NODE_INDEX
 _LOG = structlog.get_logger("kvnode.agent")
 
 LOOK_S = 0.5
-"""How often the record is checked, in this node's own store."""
+"""The interval at which the record is checked in the local store."""
 RETRY_S = 5.0
 
 
 class CatalogEntry:
-    """Maintains one node's record."""
+    """Maintains the catalog record of this node."""
 
     def __init__(
         self, replica: ReplicaFacade, node: str, meta: Sequence[str], node_id: str = ""
     ) -> None:
-        """``meta``: texts ``key:value``; ``node_id``: shown instead of the id in the data directory."""
+        """``meta`` holds ``key:value`` strings. ``node_id`` is shown instead of the data directory's ID."""
         self._replica = replica
         self._node = node
         self._meta = node_meta([*meta, f"{ID_META}:{node_id}"] if node_id else meta)
-        self._seen = -1
-        """Index of the table of nodes when the record was last correct."""
+        self._checked_index = -1
+        """The index of the node table when the record was last found correct."""
 
     async def run(self) -> None:
-        """Keep the record true until cancelled."""
+        """Keep the record up to date until cancelled."""
         while True:
             try:
-                await self._look()
+                await self._reconcile()
             except KvnodeError as error:
                 _LOG.info("node_meta_not_written", error=str(error))
                 await asyncio.sleep(RETRY_S)
             await asyncio.sleep(LOOK_S)
 
-    async def _look(self) -> None:
+    async def _reconcile(self) -> None:
         registry = self._replica.store.registry()
         index = registry.index(NODE_INDEX)
-        if index == self._seen:
+        if index == self._checked_index:
             return
         record = registry.node(self._node)
         if record is None:
@@ -61,4 +61,4 @@ class CatalogEntry:
             command = Register(self._node, record._replace(meta=self._meta))
             await wait_for(partial(self._replica.write, command))
             return
-        self._seen = index
+        self._checked_index = index

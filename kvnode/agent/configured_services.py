@@ -1,8 +1,8 @@
-"""Registers the services and checks of this node's configuration files, and removes them when they are gone
-from there.
+"""Registers the services and checks that this node's configuration files define.
 
-As in Consul, that happens at the start and after a reload; what is changed through the API in between stays.
-The data directory remembers what came from files: anything else on this node is not touched.
+As in Consul, this happens at startup and after a reload, and changes made through the API in between
+are kept. A file in the data directory records which registrations came from configuration files. Those
+are removed when their definition disappears, and all others are left alone.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from kvnode.store.results import Refused
 _LOG = structlog.get_logger("kvnode.agent")
 
 FILE: Final = "configured-services.json"
-"""In the data directory: kind and id of what came from files."""
+"""The file in the data directory that lists the kind and ID of each configured registration."""
 LOOK_S: Final = 0.25
 RETRY_S: Final = 5.0
 
 Named = tuple[str, str]
-"""``service`` or ``check``, and the id in lower case, as the registry compares them."""
+"""The kind (``service`` or ``check``) and the ID, in lower case as the catalog compares it."""
 
 
 class ConfiguredServices:
-    """Keeps the registry equal to the definitions of one node."""
+    """Keeps the catalog in sync with the definitions in one node's configuration files."""
 
     def __init__(
         self,
@@ -50,25 +50,25 @@ class ConfiguredServices:
         directory: str,
         definitions: Sequence[Definition],
     ) -> None:
-        """``directory``: the data directory."""
+        """``directory`` is the node's data directory."""
         self._replica = replica
         self._node = node
         self._directory = directory
         self._definitions = definitions
         self._changed = asyncio.Event()
-        self._faulty: set[Named] = set()
-        """What the files name and cannot be registered as they say."""
+        self._invalid: set[Named] = set()
+        """The definitions that are invalid."""
 
     def change(self, definitions: Sequence[Definition]) -> None:
-        """The files were read again."""
+        """Apply new definitions after a reload."""
         self._definitions = definitions
         self._changed.set()
 
     async def run(self) -> None:
-        """Register and remove, at once and after each change, until cancelled."""
+        """Synchronize the catalog now and after each reload, until cancelled."""
         while True:
             self._changed.clear()
-            waiting = list(self._readable())
+            waiting = list(self._valid_definitions())
             named = {name for _, command in waiting for name in _names(command)}
             problem = ""
             while not self._changed.is_set():
@@ -83,41 +83,41 @@ class ConfiguredServices:
             await self._changed.wait()
 
     async def _apply(self, waiting: list[tuple[Definition, Register]], named: set[Named]) -> None:
-        """Make the registry say what the files say.
+        """Register the pending definitions, and deregister those that are no longer configured.
 
         Args:
-            waiting: What is still to be registered; what is done is taken out.
-            named: All that the files name.
+            waiting: The definitions to register. Each one is removed from the list when it is done.
+            named: All services and checks that the files define.
 
         Raises:
-            KvnodeError: It is not possible now, or not for all.
+            KvnodeError: Some of the work must be retried later.
         """
-        before = await asyncio.to_thread(self._remembered)
+        before = await asyncio.to_thread(self._read_configured_ids)
         if not named and not before:
             return
         # The leader registers this member first.
         while self._replica.store.registry().node(self._node) is None:  # noqa: ASYNC110
             await asyncio.sleep(LOOK_S)
-        # Whatever happens on the way, the next start knows what it may have to remove.
-        await asyncio.to_thread(self._remember, named | before)
-        refusal: LevelTooLow | None = None
+        # Record the IDs first, so that after a crash the next startup knows what it may have to remove.
+        await asyncio.to_thread(self._write_configured_ids, named | before)
+        level_error: LevelTooLow | None = None
         for one in waiting.copy():
             definition, command = one
             try:
                 result = await wait_for(partial(self._replica.write, command))
-            except LevelTooLow as error:  # after the upgrade; the others need not wait for that
-                refusal = error
+            except LevelTooLow as error:  # retried after the upgrade; the others need not wait
+                level_error = error
                 continue
             except BadRequest as error:  # it exceeds a limit, so a retry would fail too
                 _warn(definition, str(error))
                 waiting.remove(one)
                 continue
             if isinstance(result.value, Refused):
-                if refusal is not None:  # it may be a check of a service that waits
+                if level_error is not None:  # it may be a check of a service that is still pending
                     continue
                 _warn(definition, result.value.key.decode("utf-8", "replace"))
             waiting.remove(one)
-        gone = {name for name in before - named if not self._is_faulty(*name)}
+        gone = {name for name in before - named if not self._is_invalid(*name)}
         for kind, row_id in sorted(gone):
             removal = (
                 Deregister(self._node, service_id=row_id)
@@ -125,25 +125,28 @@ class ConfiguredServices:
                 else Deregister(self._node, check_id=row_id)
             )
             await wait_for(partial(self._replica.write, removal))
-        await asyncio.to_thread(self._remember, named | before - gone)
-        if refusal is not None:
-            raise refusal
+        await asyncio.to_thread(self._write_configured_ids, named | before - gone)
+        if level_error is not None:
+            raise level_error
 
-    def _is_faulty(self, kind: str, row_id: str) -> bool:
-        """Whether there is a mistake in a definition, or in that of a check's service. What was registered
-        by it before stays: a mistake takes no service out of use.
+    def _is_invalid(self, kind: str, row_id: str) -> bool:
+        """Whether a definition, or that of a check's service, is invalid.
+
+        Its earlier registration is then kept, so that a typo does not take a service out of use.
         """
-        if (kind, row_id) in self._faulty:
+        if (kind, row_id) in self._invalid:
             return True
         if kind == "service":
             return False
         check = self._replica.store.registry().check(self._node, row_id)
         owner = check.service_id if check is not None else ""
-        return owner != "" and ("service", _folded(owner)) in self._faulty
+        return owner != "" and ("service", _folded(owner)) in self._invalid
 
-    def _readable(self) -> Iterator[tuple[Definition, Register]]:
-        """Yield what can be registered, services first: checks may refer to them."""
-        self._faulty.clear()
+    def _valid_definitions(self) -> Iterator[tuple[Definition, Register]]:
+        """Yield the valid definitions with their commands. Services come first, because checks refer to
+        them.
+        """
+        self._invalid.clear()
         for definition in sorted(self._definitions, key=lambda one: one.kind != "service"):
             try:
                 body = json.dumps(definition.body).encode()
@@ -155,12 +158,12 @@ class ConfiguredServices:
             except (Refusal, BadRequest, TypeError, ValueError) as error:
                 no_scripts = "script checks are not implemented"
                 _warn(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
-                self._faulty.add((definition.kind, _folded(str(_name_of(definition)))))
+                self._invalid.add((definition.kind, _folded(str(_name_of(definition)))))
             else:
-                # A restart of the node says nothing about the service.
+                # Restarting the node does not change the service's health.
                 yield definition, command._replace(keep_status=True)
 
-    def _remembered(self) -> set[Named]:
+    def _read_configured_ids(self) -> set[Named]:
         path = f"{self._directory}/{FILE}"
         try:
             with open(path, encoding="utf-8") as file:
@@ -171,7 +174,7 @@ class ConfiguredServices:
             _LOG.warning("configured_services_forgotten", path=path, reason=str(error))
             return set()
 
-    def _remember(self, named: Iterable[Named]) -> None:
+    def _write_configured_ids(self, named: Iterable[Named]) -> None:
         data = json.dumps(sorted(named)).encode()
         write_atomically(OsFileSystem(), self._directory, FILE, data)
 
@@ -188,7 +191,7 @@ def _folded(name: str) -> str:
 
 
 def _warn(definition: Definition, reason: str) -> None:
-    """The node starts all the same: it holds the cluster's data."""
+    """Log a definition that was not registered. The node keeps running, because it holds cluster data."""
     name = _name_of(definition)
     _LOG.warning(
         f"{definition.kind}_not_registered", name=name, file=definition.where, reason=reason
@@ -196,7 +199,7 @@ def _warn(definition: Definition, reason: str) -> None:
 
 
 def _name_of(definition: Definition) -> Any:
-    """Return the id in a definition, or else its name, as far as it has any."""
+    """Return a definition's ID, or else its name, or else None."""
     body = definition.body if isinstance(definition.body, dict) else {}
-    members = {name.lower(): value for name, value in body.items()}
-    return members.get("id") or members.get("name")
+    fields = {name.lower(): value for name, value in body.items()}
+    return fields.get("id") or fields.get("name")

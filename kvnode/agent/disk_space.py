@@ -1,17 +1,17 @@
-"""Refuses writes before the volume is full (RC-70).
+"""Rejects writes before the volume is full (RC-70).
 
-A full disk stops a node: the log cannot grow, and the engine cannot even compact. So writes that add data are
-refused while there is still room for what must continue: votes, maintenance of the log, flushes and
-compactions of the engine, deletes. Writes are accepted again once there is space. A leader that refuses them
-hands over to a voter that has room (``kvnode.replica.membership.step_down``).
+A full disk stops a node, because the log cannot grow and the engine cannot compact. Writes that add
+data are therefore rejected while a reserve is still free for votes, log maintenance, flushes,
+compactions and deletes. Writes are accepted again once there is space. A leader that rejects writes
+transfers leadership to a voter with free space (``kvnode.replica.membership.step_down``).
 
-Another program may fill the volume further. Before nothing is left the node takes no entries at all, deletes
-included, since the first write that fails would end it (RC-8). It goes on to vote and to answer reads, and
-catches up once there is space. Where this comes too late, see ``waiting_for_room``.
+Another process may keep filling the volume. Shortly before it is completely full, the node stops
+accepting entries of any kind, because the first failed write would terminate it (RC-8). It continues to
+vote and to serve reads, and catches up once there is space. ``wait_for_space`` handles a write that
+fails anyway.
 
-While writes are refused, deletes still work. Their space is reclaimed at once if the remaining data fits
-beside the old tables, since compaction rewrites them. Otherwise the engine reclaims it gradually, and at a
-restart.
+While writes are rejected, deletes still work. Their space is reclaimed immediately if a compacted copy
+of the remaining data fits on the volume. Otherwise the engine reclaims it gradually, and at a restart.
 """
 
 from __future__ import annotations
@@ -26,42 +26,43 @@ from kvnode.ports import Scheduler, Worker
 _LOG = structlog.get_logger("kvnode.agent")
 
 INTERVAL_S = 0.5
-"""How often free space is checked while there is plenty."""
-_CLOSE_INTERVAL_S = 0.05
-_CLOSE = 4
-"""Below this many reserves it is checked more often: writes between two checks must fit into one reserve."""
+"""The interval between checks while there is plenty of free space."""
+_LOW_SPACE_INTERVAL_S = 0.05
+_LOW_SPACE_RESERVES = 4
+"""Below this multiple of the reserve, checks are more frequent, so that the writes between two checks
+fit into the reserve.
+"""
 _RECLAIM_INTERVAL_S = 1.0
-"""Between two attempts to reclaim the space of deleted data."""
+"""The minimum interval between attempts to reclaim the space of deleted data."""
 _RESERVE_BYTES_MAX = 256 << 20
 _RESERVE_FRACTION = 4
 _FULL_FRACTION = 8
-"""Below this part of the reserve the volume counts as full. On a large volume that is 32 MiB: the log's next
-segment and a write buffer of the engine."""
-_BACK = 1.25
-"""Writes are accepted again above the reserve times this, so that the state does not flap. The same holds for
-entries."""
+"""The volume counts as full below the reserve divided by this. On a large volume that is 32 MiB, which
+covers the log's next segment and one write buffer.
+"""
+_HYSTERESIS = 1.25
+"""A threshold is cleared only above this multiple of it, so that the state does not flap."""
 
 
 def reserve_bytes(volume_bytes: int) -> int:
-    """Return how much of a volume must stay free: a quarter of a small one, 256 MiB of a large one.
+    """Return the space that must stay free: a quarter of the volume, and at most 256 MiB.
 
-    An engine that rewrites files keeps the old ones until the new ones are complete, so it needs as much
-    space again.
+    Compaction keeps the old files until the new ones are complete, so it needs temporary space.
     """
     return min(_RESERVE_BYTES_MAX, volume_bytes // _RESERVE_FRACTION)
 
 
 def full_bytes(reserve: int) -> int:
-    """Return below how many free bytes a volume counts as full."""
+    """Return the number of free bytes below which a volume counts as full."""
     return reserve // _FULL_FRACTION
 
 
 def _is_below(free: int, bound: int, before: bool) -> bool:
-    return free <= bound * _BACK if before else free < bound
+    return free <= bound * _HYSTERESIS if before else free < bound
 
 
 class DiskSpaceMonitor:
-    """Checks free space regularly, on the worker thread: a network volume may answer slowly."""
+    """Polls the free space on the worker thread, because a network volume may respond slowly."""
 
     def __init__(
         self,
@@ -75,18 +76,18 @@ class DiskSpaceMonitor:
         rows: Callable[[], int],
         reclaim: Callable[[int], None],
     ) -> None:
-        """Check nothing yet.
+        """Create the monitor. Polling begins with ``start``.
 
         Args:
-            free_bytes: Returns the free space; may be slow, may raise a ``KvnodeError``.
-            reserve: Bytes that must stay free.
-            refuse: Called with the reason when writes are refused from now on, with "" when they are
-                accepted again.
-            pause: Called with whether the volume is full, when that changes.
-            scheduler: Runs the next check.
+            free_bytes: Returns the free space. It may be slow, and may raise a ``KvnodeError``.
+            reserve: The number of bytes that must stay free.
+            refuse: Called with the reason when writes must be rejected, and with "" when they may
+                resume.
+            pause: Called with True when the volume becomes full, and with False when it no longer is.
+            scheduler: Schedules the next check.
             worker: Runs ``free_bytes`` and ``reclaim``.
-            rows: Returns the number of keys; fewer than before means that some were deleted.
-            reclaim: Reclaims the space of deleted rows; called with the number of free bytes.
+            rows: Returns the number of keys. A lower number than before indicates deletions.
+            reclaim: Reclaims the space of deleted rows. It is called with the number of free bytes.
         """
         self._free_bytes = free_bytes
         self._reserve = reserve
@@ -106,21 +107,21 @@ class DiskSpaceMonitor:
     def start(self) -> None:
         """Check now, and from then on regularly."""
         if not self._stopped:
-            self._worker.submit(self._free_bytes, self._looked)
+            self._worker.submit(self._free_bytes, self._on_free_bytes)
 
     def stop(self) -> None:
         """Stop checking. Idempotent."""
         self._stopped = True
 
-    def _looked(self, free: int | None, error: KvnodeError | None) -> None:
+    def _on_free_bytes(self, free: int | None, error: KvnodeError | None) -> None:
         if self._stopped:
             return
         if error is not None or free is None:
-            # The volume does not answer: the next sync fails as well, and stops the node.
+            # If the volume has failed, the next sync fails too and stops the node.
             self._scheduler.call_later(INTERVAL_S, self.start)
             return
-        close = free < _CLOSE * self._reserve
-        self._scheduler.call_later(_CLOSE_INTERVAL_S if close else INTERVAL_S, self.start)
+        close = free < _LOW_SPACE_RESERVES * self._reserve
+        self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if close else INTERVAL_S, self.start)
         full = _is_below(free, full_bytes(self._reserve), self.full)
         if full != self.full:
             self.full = full
@@ -139,9 +140,9 @@ class DiskSpaceMonitor:
             _LOG.info("volume_has_space_again", free_bytes=free)
             self._refuse("")
         elif self.refusing:
-            self._make_room(free)
+            self._reclaim_deleted(free)
 
-    def _make_room(self, free: int) -> None:
+    def _reclaim_deleted(self, free: int) -> None:
         now, rows = self._scheduler.time(), self._rows()
         if rows >= self._rows_then or now - self._tried_at < _RECLAIM_INTERVAL_S:
             return

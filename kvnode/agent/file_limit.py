@@ -1,7 +1,7 @@
-"""Raises the limit on open files, and reserves some of them for the node itself.
+"""Raises the limit on open files, and reserves some descriptors for the node itself.
 
 A node that cannot open its next file must stop (RC-8), so clients could stop it by opening enough
-connections. Connections of clients and peers are therefore bounded below the limit.
+connections. Client and peer connections are therefore capped below the limit.
 """
 
 from __future__ import annotations
@@ -24,22 +24,26 @@ _MANY_PEERS_MAX = 2048
 _MANY_PEERS_SHARE = 64
 _HANDSHAKES_MAX = 256
 _HANDSHAKES_SHARE = 32
-_FEW = 4096
+_LOW_LIMIT = 4096
 
 
 class FileBounds(NamedTuple):
     """How many file descriptors each kind of connection may use."""
 
     clients: int
-    """Client connections served at a time. As many more, up to ``REFUSED_MAX``, are accepted and refused."""
+    """The number of client connections that are served. Up to ``REFUSED_MAX`` more are accepted and
+    rejected.
+    """
     peers: int
     """Connections accepted on the peer port."""
     handshakes: int
-    """Connections on each of the two ports that are not counted yet, such as unfinished TLS handshakes."""
+    """The number of connections per port that are not counted elsewhere yet, such as pending TLS
+    handshakes.
+    """
 
 
 def file_bounds(limit: int) -> FileBounds:
-    """Divide a limit on open files."""
+    """Divide the limit on open files among the kinds of connection."""
     own = min(_OWN_MAX, limit // 2)
     few, many = limit // _PEERS_SHARE, limit // _MANY_PEERS_SHARE
     peers = max(16, min(_PEERS_MAX, few), min(_MANY_PEERS_MAX, many))
@@ -49,7 +53,7 @@ def file_bounds(limit: int) -> FileBounds:
 
 
 def raise_file_limit() -> int:
-    """Raise the soft limit on open files to the hard one; return it."""
+    """Raise the soft limit on open files to the hard limit, and return the limit in effect."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     most = 1 << 20 if hard == resource.RLIM_INFINITY else hard
     if soft != resource.RLIM_INFINITY and soft < most:
@@ -59,6 +63,6 @@ def raise_file_limit() -> int:
         except (OSError, ValueError) as error:
             _LOG.warning("file_limit_not_raised", limit=soft, error=str(error))
     limit = most if soft == resource.RLIM_INFINITY else soft
-    if limit < _FEW:
+    if limit < _LOW_LIMIT:
         _LOG.warning("file_limit_is_low", limit=limit, clients_max=file_bounds(limit).clients)
     return limit

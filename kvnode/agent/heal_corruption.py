@@ -1,14 +1,14 @@
-"""Replaces damaged data by a copy from the leader, if the cluster can do without this node's own.
+"""Replaces corrupt data with a copy from the leader, if the cluster can do without this node's data.
 
-With ``--heal-corruption``, a node that finds its data damaged at start sets it aside, deletes nothing, and
-rejoins as a new incarnation: a learner that copies everything from the leader (RC-49, RC-71). The cluster
-thereby loses the votes and entries that the old incarnation had confirmed. That is safe if the other nodes
-are a quorum without it, so it first looks for a leader that a quorum confirms in a round that began after
-this node went down (RC-17, RC-31). It is not enough that a node says it leads: it steps down only some time
-after losing its quorum. Without such a leader nothing is touched.
+With ``--heal-corruption``, a node that finds corrupt data at startup quarantines it and rejoins as a
+learner with a new ID (RC-49, RC-71). The cluster thereby loses the votes and entries that the node had
+acknowledged. That is safe only if the other nodes form a quorum without it. The node therefore first
+looks for a leader that a quorum confirms in a round that began after this node stopped (RC-17, RC-31).
+A claim of leadership is not enough, because a leader steps down only some time after losing its quorum.
+Without a confirmed leader, nothing is changed.
 
-The new incarnation never bootstraps a cluster (``DataDir.may_found``): if all nodes were damaged at once,
-they wait for each other, with all data set aside, instead of starting an empty cluster.
+A node with quarantined data never bootstraps a cluster (``DataDir.may_found``). If all nodes have
+quarantined their data, they wait instead of starting an empty cluster.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from kvnode.transport.tcp import TcpTransport
 _LOG = structlog.get_logger("kvnode.agent")
 
 LEADER_WAIT_S = 30.0
-"""How long to look for a leader: the others may be electing one."""
+"""How long to search for a leader. The other nodes may be in an election."""
 ASK_TIMEOUT_S = 2.0
 ADDRESSES_MAX = 64
 
@@ -51,7 +51,7 @@ class Leadership(NamedTuple):
 
 
 async def heal(config: Config, error: CorruptLog) -> bool:
-    """Set damaged data aside if that is safe. False: nothing was touched, and the log says why."""
+    """Quarantine the corrupt data if that is safe. Otherwise log the reason and return False."""
     files = OsFileSystem()
     try:
         check_room(files, config.data_dir)
@@ -68,18 +68,18 @@ async def heal(config: Config, error: CorruptLog) -> bool:
 
 
 async def _confirmed_leader(config: Config, cluster_id: str) -> Leadership | str:
-    """Find a leader that has a quorum without this node, or say why there is none."""
+    """Find a leader that has a quorum without this node, or return the reason why none was found."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + LEADER_WAIT_S
     while True:
-        found = await _ask_all(config, cluster_id)
+        found = await _find_leader(config, cluster_id)
         if isinstance(found, Leadership) or loop.time() > deadline:
             return found
         await asyncio.sleep(config.discovery_interval_s)
 
 
-async def _ask_all(config: Config, cluster_id: str) -> Leadership | str:
-    """Ask every node that discovery finds whether it leads."""
+async def _find_leader(config: Config, cluster_id: str) -> Leadership | str:
+    """Query every discovered address for its leadership."""
     seeds = discovery(config)
     hello = Hello(
         protocol=PROTOCOL,
@@ -97,15 +97,17 @@ async def _ask_all(config: Config, cluster_id: str) -> Leadership | str:
     )
     try:
         addresses = (await seeds.lookup())[:ADDRESSES_MAX]
-        answers = await asyncio.gather(*(_ask(transport, address) for address in addresses))
+        responses = await asyncio.gather(
+            *(_query_leadership(transport, address) for address in addresses)
+        )
     finally:
         await seeds.close()
         await transport.close()
     leaders = [
-        leader for leader in answers if leader is not None and leader.name != config.node_name
+        leader for leader in responses if leader is not None and leader.name != config.node_name
     ]
     if not addresses:
-        return "no other node is known to ask; give --retry-join or --join-srv"
+        return "no other node is known; set --retry-join or --join-srv"
     ours = [leader for leader in leaders if not cluster_id or leader.cluster_id == cluster_id]
     if not ours:
         return (
@@ -113,12 +115,12 @@ async def _ask_all(config: Config, cluster_id: str) -> Leadership | str:
             " without this node"
         )
     if len({leader.cluster_id for leader in ours}) > 1:
-        return "leaders of several clusters answer, and the damaged identity does not say which is ours"
+        return "leaders of several clusters responded, and this node's cluster ID is unreadable"
     return max(ours, key=lambda leader: leader.term)
 
 
-async def _ask(transport: TcpTransport, address: str) -> Leadership | None:
-    """Ask one node whether it leads; None: it does not, or does not say."""
+async def _query_leadership(transport: TcpTransport, address: str) -> Leadership | None:
+    """Query one node. Return None if it is not a confirmed leader or does not respond."""
     lead = partial(transport.request_address, address, "lead", None, ASK_TIMEOUT_S)
     try:
         async with asyncio.timeout(2 * ASK_TIMEOUT_S):

@@ -1,9 +1,8 @@
-"""HTTP and TCP health checks of the services that were registered through this node.
+"""Runs the HTTP and TCP health checks that were registered through this node.
 
-The checks are defined in the replicated registry. Each node performs those that it owns and writes only
-changes: a new status at once, a new output alone at most every few minutes, so that stable services cost
-the log nothing. One task schedules all checks; each probe is a short task of its own, and their number is
-bounded.
+The checks are defined in the replicated catalog. Each node runs the ones that it owns, and writes only
+changes: a new status immediately, and a new output at most every few minutes. Stable services therefore
+add nothing to the log. One task schedules all checks, and each probe runs in a task of its own.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ _LOG = structlog.get_logger("kvnode.checks")
 
 INTERVAL_MIN_S: Final = 1.0
 TIMEOUT_S: Final = 10.0
-"""Time limit of a check that defines none, as in Consul."""
+"""The timeout of a check that defines none, as in Consul."""
 OUTPUT_BYTES_MAX: Final = 4096
 OUTPUT_PAUSE_S: Final = 300.0
 """Minimum time between two writes of a new output with an unchanged status."""
@@ -44,11 +43,12 @@ PROBES_MAX: Final = 64
 SERVICE_PROBES_MAX: Final = PROBES_MAX // 4
 """Concurrent probes of one service name, so that its hanging endpoints do not delay other services."""
 LOOK_S: Final = 0.25
-READ_AT_ONCE: Final = 200
-"""Checks that are read in one turn of the loop."""
+PAGE_SIZE: Final = 200
+"""The number of checks that are read in one event-loop iteration."""
 REST_S: Final = 0.025
-"""For each such turn, so long the checks are not read again: any change in the cluster asks for it, and
-thousands of them would take a good part of this node's time."""
+"""The minimum pause before checks are read again, per page that was read. Any check change in the
+cluster triggers a reread, which would otherwise take much of this node's time.
+"""
 _KINDS: Final = frozenset({"http", "tcp"})
 
 
@@ -62,19 +62,19 @@ class Finding(NamedTuple):
 class Tally:
     """Counts the consecutive results of one check, and compares them with its thresholds.
 
-    In Consul the first probe after a start of the agent decides. Here the known status survives a restart
-    of the node, and changes only after as many results as the thresholds say.
+    In Consul, the first probe after an agent restart sets the status. Here the stored status survives a
+    restart, and changes only when a threshold is reached.
     """
 
     def __init__(self, check: Check) -> None:
-        """Start with the status in the registry."""
+        """Start from the check's status in the catalog."""
         self._definition = check.definition
         self._successes = check.definition.success_before_passing
         is_bad = check.status == CRITICAL
         self._failures = check.definition.failures_before_critical if is_bad else 0
 
     def judge(self, found: Finding) -> Finding | None:
-        """Return the new status and output of the check; None: no change."""
+        """Count a result. Return the check's new status and output, or None if no threshold is reached."""
         definition = self._definition
         if found.status != CRITICAL:
             self._successes, self._failures = self._successes + 1, 0
@@ -88,43 +88,43 @@ class Tally:
 
 
 @dataclass(slots=True)
-class _Followed:
-    """A check with what is known of its probes."""
+class _Scheduled:
+    """A check and its scheduling state."""
 
     check: Check
     tally: Tally
     due: float
-    """When it is probed next."""
+    """The time of the next probe."""
     written: float
-    """When its output was last written."""
+    """The time at which the output was last written."""
 
 
 class CheckRunner:
-    """Performs the checks that one node owns."""
+    """Runs the checks that one node owns."""
 
     def __init__(self, replica: ReplicaFacade, node: str) -> None:
-        """Perform no check yet."""
+        """Create the runner. Probing begins with ``start``."""
         self._replica = replica
         self._node = node
-        self._followed: dict[str, _Followed] = {}
-        self._seen = -1
-        """Index of the table of checks when they were read."""
-        self._rests_until = -inf
+        self._scheduled: dict[str, _Scheduled] = {}
+        self._checks_index = -1
+        """The index of the check table when it was last read."""
+        self._next_refresh = -inf
         self._probes: dict[str, asyncio.Task[None]] = {}
-        """By check ID; includes the probes that wait for a slot."""
+        """The probe tasks by check ID, including those that wait for a slot."""
         self._slots = asyncio.Semaphore(PROBES_MAX)
         self._service_slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._task: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
-        self._trust: dict[bool, ssl.SSLContext] = {}
-        """TLS contexts: those that verify, and those that do not."""
+        self._tls_contexts: dict[bool, ssl.SSLContext] = {}
+        """TLS contexts, by whether they verify certificates."""
 
     def start(self) -> None:
         """Start to schedule checks."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name="checks")
 
     async def close(self) -> None:
-        """End all probes. Idempotent."""
+        """Cancel all probes. Idempotent."""
         tasks = [*self._probes.values(), *([self._task] if self._task is not None else [])]
         self._task = None
         for task in tasks:
@@ -139,77 +139,77 @@ class CheckRunner:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                await self._learn(loop.time())
+                await self._refresh(loop.time())
                 self._begin_due(loop.time())
             except KvnodeError as error:
                 # The store cannot be read now; the replica handles that.
                 _LOG.warning("checks_not_read", error=str(error))
             await asyncio.sleep(LOOK_S)
 
-    async def _learn(self, now: float) -> None:
-        """Read the checks again if any has changed. What changes meanwhile is found the next time."""
+    async def _refresh(self, now: float) -> None:
+        """Reread the checks if any has changed. The next call picks up changes made during the read."""
         index = self._replica.store.registry().index(CHECK_INDEX)
-        if index == self._seen or now < self._rests_until:
+        if index == self._checks_index or now < self._next_refresh:
             return
-        followed: dict[str, _Followed] = {}
+        scheduled: dict[str, _Scheduled] = {}
         last, rest_s = None, 0.0
         while True:
-            page = self._replica.store.registry().checks_after(last, READ_AT_ONCE, self._node)
+            page = self._replica.store.registry().checks_after(last, PAGE_SIZE, self._node)
             for check in page:
                 if check.is_local and check.type in _KINDS:
-                    followed[check.check_id] = self._follow(check, now)
-            if len(page) < READ_AT_ONCE:
+                    scheduled[check.check_id] = self._schedule(check, now)
+            if len(page) < PAGE_SIZE:
                 break
             last, rest_s = page[-1], rest_s + REST_S
             await asyncio.sleep(0)
         # The probe of a removed or redefined check may have a long timeout, and must not keep its slot.
         for check_id, task in self._probes.items():
-            if followed.get(check_id) is not self._followed.get(check_id):
+            if scheduled.get(check_id) is not self._scheduled.get(check_id):
                 task.cancel()
-        self._followed, self._seen, self._rests_until = followed, index, now + rest_s
+        self._scheduled, self._checks_index, self._next_refresh = scheduled, index, now + rest_s
 
-    def _follow(self, check: Check, now: float) -> _Followed:
-        known = self._followed.get(check.check_id)
+    def _schedule(self, check: Check, now: float) -> _Scheduled:
+        known = self._scheduled.get(check.check_id)
         if known is None or known.check.definition != check.definition:
-            # At a random time within the first interval, so that they do not all run together.
+            # Start at a random time within the first interval, so that checks do not all run together.
             due = now + random.uniform(0, _interval_s(check))
             written = known.written if known is not None else -inf
-            known = _Followed(check, Tally(check), due, written)
+            known = _Scheduled(check, Tally(check), due, written)
         known.check = check
         return known
 
     def _begin_due(self, now: float) -> None:
-        due = [known for known in self._followed.values() if known.due <= now]
+        due = [known for known in self._scheduled.values() if known.due <= now]
         probes_max = len(self._probes) + PROBES_MAX
         for known in sorted(due, key=attrgetter("due")):
             if len(self._probes) >= probes_max:
                 return
             check_id, interval_s = known.check.check_id, _interval_s(known.check)
             known.due += interval_s
-            if known.due <= now:  # late: what was missed is not made up for
+            if known.due <= now:  # missed probes are skipped
                 known.due = now + interval_s
-            if check_id not in self._probes:  # else the last probe is still running
-                look = self._look(known.check)
+            if check_id not in self._probes:  # otherwise the previous probe is still running
+                look = self._run_probe(known.check)
                 task = asyncio.get_running_loop().create_task(look, name=f"check {check_id}")
                 self._probes[check_id] = task
-                task.add_done_callback(partial(self._looked, check_id))
+                task.add_done_callback(partial(self._on_probe_done, check_id))
 
-    def _looked(self, check_id: str, task: asyncio.Task[None]) -> None:
+    def _on_probe_done(self, check_id: str, task: asyncio.Task[None]) -> None:
         del self._probes[check_id]
         if not task.cancelled() and task.exception() is not None:
             _LOG.error("check_failed", check=check_id, exc_info=task.exception())
 
-    async def _look(self, check: Check) -> None:
+    async def _run_probe(self, check: Check) -> None:
         own_slots = self._service_slots.setdefault(
             check.service_name.lower(), asyncio.Semaphore(SERVICE_PROBES_MAX)
         )
         async with own_slots, self._slots:
-            looked = await self.probe(check)
+            result_of_probe = await self.probe(check)
         current = self._replica.store.registry().check(self._node, check.check_id)
         if current is None or current.definition != check.definition:
             return
-        known = self._followed.get(check.check_id)
-        found = known.tally.judge(looked) if known is not None else None
+        known = self._scheduled.get(check.check_id)
+        found = known.tally.judge(result_of_probe) if known is not None else None
         if known is None or found is None:
             return
         now = asyncio.get_running_loop().time()
@@ -220,7 +220,7 @@ class CheckRunner:
         command = UpdateCheck(self._node, check.check_id, check.type, *found)
 
         def done(result: Result | None, _error: KvnodeError | None) -> None:
-            if result is not None:  # else the next probe writes it again
+            if result is not None:  # otherwise the next probe retries the write
                 known.written = now
 
         self._replica.write(command, done)
@@ -228,7 +228,7 @@ class CheckRunner:
     # -- probes -------------------------------------------------------------------------------------
 
     async def probe(self, check: Check) -> Finding:
-        """Perform a check once; never raises, and takes at most the check's time-out."""
+        """Run a check once, within its timeout. A failure is returned as a critical result."""
         timeout_s = check.definition.timeout_ns / 1e9 or TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):
@@ -243,7 +243,7 @@ class CheckRunner:
         definition = check.definition
         trust = await self._context(verify=True)
         if self._session is None:
-            # A new connection each time: part of the check is whether the service accepts one.
+            # Use a new connection for each probe, because accepting one is part of the check.
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(force_close=True, limit=PROBES_MAX, ssl=trust),
                 cookie_jar=aiohttp.DummyCookieJar(),  # the checks of all tenants share this session
@@ -257,15 +257,15 @@ class CheckRunner:
             definition.http,
             headers=headers,
             data=definition.body or None,
-            ssl=not definition.tls_skip_verify,  # True: the connector's
+            ssl=not definition.tls_skip_verify,  # True uses the connector's context
             server_hostname=definition.tls_server_name or None,
             allow_redirects=not definition.disable_redirects,
             max_redirects=10,
-        ) as answer:
-            body = (await answer.content.read(OUTPUT_BYTES_MAX)).decode("utf-8", "replace")
-            reason = f"{answer.status} {answer.reason or ''}".strip()
-            status = PASSING if 200 <= answer.status < 300 else CRITICAL
-            if answer.status == 429:
+        ) as response:
+            body = (await response.content.read(OUTPUT_BYTES_MAX)).decode("utf-8", "replace")
+            reason = f"{response.status} {response.reason or ''}".strip()
+            status = PASSING if 200 <= response.status < 300 else CRITICAL
+            if response.status == 429:
                 status = WARNING
             return Finding(status, f"HTTP {method} {definition.http}: {reason} Output: {body}")
 
@@ -281,12 +281,12 @@ class CheckRunner:
         return Finding(PASSING, f"{_target(check)}: Success")
 
     async def _context(self, *, verify: bool) -> ssl.SSLContext:
-        if verify not in self._trust:
+        if verify not in self._tls_contexts:
             context = await asyncio.to_thread(trusting_context)
             if not verify:
                 context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-            self._trust[verify] = context
-        return self._trust[verify]
+            self._tls_contexts[verify] = context
+        return self._tls_contexts[verify]
 
 
 def _target(check: Check) -> str:

@@ -1,7 +1,8 @@
-"""Copies annotated Kubernetes Services into the registry, so that programs outside find them, also by DNS.
+"""Syncs annotated Kubernetes Services into the catalog, so that clients outside the cluster can find
+them.
 
-Only with ``kubernetes_services``, and only the leader does it. While the API server cannot be asked, the
-registry stays as it is.
+Only the leader does this, and only with ``kubernetes_services``. While the API server is unavailable,
+the catalog stays unchanged.
 """
 
 from __future__ import annotations
@@ -25,26 +26,25 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 INTERVAL_S = 5.0
 COMPARED_AT_ONCE = 200
-"""Services of the registry in one turn of the loop."""
+"""The number of catalog services that are compared in one event-loop iteration."""
 _NODE = Node("", NODE, "127.0.0.1", meta=(SOURCE,))
 
 
 class KubernetesServices:
-    """Keeps the copies true."""
+    """Keeps the catalog in sync with the annotated Services of this pod's namespace."""
 
     def __init__(self, api: ApiServer, replica: ReplicaFacade) -> None:
-        """Copy nothing yet."""
         self._api = api
         self._replica = replica
         self._problem = ""
 
     async def run(self) -> None:
-        """Copy until cancelled."""
+        """Sync every ``INTERVAL_S`` while this node is the leader, until cancelled."""
         while True:
             status = self._replica.status()
             if status.leader_id == status.node_id:
                 try:
-                    await self._copy()
+                    await self._sync()
                     self._problem = ""
                 except KvnodeError as error:
                     if str(error) != self._problem:
@@ -52,11 +52,11 @@ class KubernetesServices:
                         _LOG.warning("kubernetes_services_failed", error=str(error))
             await asyncio.sleep(INTERVAL_S)
 
-    async def _copy(self) -> None:
-        """Make the registry say what the API server says.
+    async def _sync(self) -> None:
+        """Register and deregister services until the catalog matches the API server.
 
         Raises:
-            KvnodeError: It is not possible now, or not for every Service.
+            KvnodeError: The sync failed, completely or for some Services.
         """
         namespace = self._api.namespace()
         wanted = await self._wanted(namespace)
@@ -70,22 +70,22 @@ class KubernetesServices:
                         del wanted[found.service_id]
                 if number % COMPARED_AT_ONCE == 0:
                     await asyncio.sleep(0)
-        refusal: BadRequest | None = None
+        rejection: BadRequest | None = None
         for service in wanted.values():
             try:
                 await self._write(Register(NODE, _NODE, service, skip_node_update=True))
             except BadRequest as error:  # an annotation cannot be stored
-                refusal = error
+                rejection = error
         for service_id in gone:
             await self._write(Deregister(NODE, service_id=service_id))
-        if refusal is not None:
-            raise refusal
+        if rejection is not None:
+            raise rejection
 
     async def _wanted(self, namespace: str) -> dict[str, Service]:
-        """Return what the registry should hold.
+        """Return the service instances that the catalog should contain, by ID.
 
         Raises:
-            ApiServerFailed: The API server did not say.
+            ApiServerFailed: The request failed, or its response is malformed.
         """
         try:
             services = await self._api.items(f"/api/v1/namespaces/{namespace}/services")
@@ -95,7 +95,7 @@ class KubernetesServices:
             return await asyncio.to_thread(instances, services, slices)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise ApiServerFailed(
-                f"the API server's answer holds no Services: {error!r}: check kubernetes_api"
+                f"the API server's response is not a list of Services: {error!r}: check kubernetes_api"
             ) from error
 
     async def _write(self, command: Command) -> None:

@@ -1,8 +1,7 @@
-"""Labels this pod while its node leads, for a Service that selects the leader.
+"""Labels this pod while its node is the leader, so that a Service can select the leader.
 
-Only with ``kubernetes_leader_label``. The label may be outdated, and a leader that was cut off cannot
-remove its own. Clients of such a Service then reach a node that forwards requests or refuses them, never
-one that answers as if it led.
+This is enabled by ``kubernetes_leader_label``. The label can be outdated, because a partitioned leader
+cannot remove it. That is safe: a former leader forwards or rejects requests like any other node.
 """
 
 from __future__ import annotations
@@ -19,35 +18,34 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 LABEL = "kvnode/leader"
 INTERVAL_S = 0.5
-"""How often the node checks whether it leads; no request is sent for that."""
+"""The interval at which the node checks its own role. The check sends no request."""
 RETRY_S = 5.0
 
 
 class LeaderLabel:
-    """Keeps the label true."""
+    """Keeps the pod's leader label up to date."""
 
     def __init__(self, api: ApiServer, leads: Callable[[], bool]) -> None:
-        """Set no label yet."""
         self._api = api
         self._leads = leads
-        self._shown = ""
-        """Value of the label; empty: unknown, as after a start."""
+        self._value = ""
+        """The label's current value, or empty if it is unknown."""
         self._problem = ""
 
     async def run(self) -> None:
-        """Keep the label true until cancelled; then set it to false."""
+        """Update the label until cancelled, and then set it to false."""
         try:
             while True:
                 wanted = "true" if self._leads() else "false"
-                if wanted != self._shown and not await self._show(wanted):
+                if wanted != self._value and not await self._set_label(wanted):
                     await asyncio.sleep(RETRY_S)
                 await asyncio.sleep(INTERVAL_S)
         finally:
-            if self._shown != "false":
-                await self._show("false")
+            if self._value != "false":
+                await self._set_label("false")
 
-    async def _show(self, value: str) -> bool:
-        self._shown = ""
+    async def _set_label(self, value: str) -> bool:
+        self._value = ""
         try:
             await self._api.label_pod({LABEL: value})
         except ApiServerFailed as error:
@@ -55,6 +53,6 @@ class LeaderLabel:
                 self._problem = str(error)
                 _LOG.warning("leader_label_failed", error=str(error))
             return False
-        self._shown, self._problem = value, ""
+        self._value, self._problem = value, ""
         _LOG.info("leader_label_set", value=value)
         return True

@@ -1,7 +1,7 @@
 """Runs one node in this process.
 
-Exit codes: 0 after a signal, 1 when the node must stop (``errors.MustStop``) or could not start, 2 for
-settings that cannot be used (``cli.commands.agent``).
+The exit code is 0 after a graceful shutdown, 1 if the node could not start or had to stop
+(``errors.MustStop``), and 2 for invalid settings.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ def run_agent(loaded: Loaded, read_again: Callable[[], Loaded]) -> int:
     """Run one node until it is told to stop.
 
     Args:
-        loaded: Settings, and the notices to log once logging works.
-        read_again: Reads the settings anew, for SIGHUP.
+        loaded: The settings, and the notices to log once logging is set up.
+        read_again: Reloads the settings on SIGHUP.
 
     Returns:
-        The exit code. A node that must stop at once does not return: it ends the process.
+        The exit code. After a fatal error the process exits without returning.
     """
     with _directory(loaded.config) as config:
         config = replace(config, node_name=config.node_name or socket.gethostname())
@@ -82,7 +82,7 @@ def run_agent(loaded: Loaded, read_again: Callable[[], Loaded]) -> int:
 
 
 def _new_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return uvloop's factory where it is installed: about twice as fast on the hot path."""
+    """Return uvloop's loop factory if it is installed. It is about twice as fast on the hot path."""
     try:
         import uvloop
     except ImportError:
@@ -91,24 +91,25 @@ def _new_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def _tune_interpreter() -> None:
-    """Tune settings of the interpreter that the whole process shares."""
-    # After a sync, the disk thread needs the interpreter for microseconds. By default a busy event loop
-    # may keep it waiting for 5 ms: thirty times as long as the sync.
+    """Tune the GIL switch interval and the garbage collector for the whole process."""
+    # After a sync, the disk thread needs the GIL for microseconds. By default, a busy event loop could
+    # make it wait for 5 ms, which is thirty times as long as the sync.
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     # Requests leave no reference cycles (test_cycles.py). The default threshold of 700 would scan young
-    # objects hundreds of times a second for nothing, and sometimes all objects, which causes a pause. With
-    # these, a scan is of some 10,000 objects at most, also while a command builds a large batch. A scan of
-    # all objects comes after two million new ones: that bounds what a cycle costs which was overlooked.
+    # objects hundreds of times per second in vain, and occasionally pause for a full collection. With
+    # these thresholds a scan covers about 10,000 objects at most, even while a command builds a large
+    # batch. A full collection follows every two million allocations, which limits the cost of an
+    # overlooked cycle.
     gc.set_threshold(2_500, 3, 160)
 
 
 def _tune_allocator() -> None:
-    """Let freed blocks go back to the system; without effect where the allocator is not glibc's.
+    """Make glibc return freed blocks to the system. This has no effect with other allocators.
 
-    Once a mapped block has been freed, glibc takes blocks of that size from its heap, and keeps twice as
-    much free memory at the heap's end. After a snapshot or a long list that is tens of megabytes, for good.
-    Setting the threshold ends this adaptation. It lies between asyncio's buffer for receiving (256 KiB),
-    which is needed again at once, and the pieces of RocksDB's write buffers (1 MiB).
+    After a mapped block is freed, glibc serves blocks of that size from its heap, and keeps twice that
+    much free memory. After a snapshot or a long list, tens of megabytes would stay allocated
+    permanently. A fixed threshold disables this adaptation. It lies above asyncio's receive buffer (256
+    KiB), which is reused immediately, and below the blocks of RocksDB's write buffers (1 MiB).
     """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
     if mallopt is not None:
@@ -117,7 +118,7 @@ def _tune_allocator() -> None:
 
 @contextmanager
 def _directory(config: Config) -> Iterator[Config]:
-    """Give ``--dev`` without a directory a temporary one for as long as it runs."""
+    """Provide a temporary data directory if ``--dev`` was given without one."""
     if config.data_dir:
         yield config
         return
@@ -127,10 +128,10 @@ def _directory(config: Config) -> Iterator[Config]:
 
 @contextmanager
 def _pid_file(name: str) -> Iterator[None]:
-    """Keep the process id in a file while the node runs.
+    """Keep the process ID in a file while the node runs.
 
     Raises:
-        OSError: It cannot be written.
+        OSError: The file cannot be written.
     """
     if not name:
         yield

@@ -1,7 +1,4 @@
-"""Prometheus collectors for the disk and the transport, which the HTTP server does not know.
-
-Values are read at each scrape.
-"""
+"""Prometheus collectors for the disk, memory and the peer transport. Values are read at each scrape."""
 
 from __future__ import annotations
 
@@ -18,22 +15,21 @@ from kvnode.transport.metrics import TransportMetrics
 
 
 class DiskCollector(Collector):
-    """Syncs and space of the data directory."""
+    """Exports the log's syncs and the volume's free space."""
 
     def __init__(self, journal: ThreadJournal, data_dir: DataDir, space: DiskSpaceMonitor) -> None:
-        """Remember whom to ask."""
         self._journal = journal
         self._data_dir = data_dir
         self._space = space
 
     def collect(self) -> Iterator[Metric]:
-        """See ``Collector``."""
+        """Yield the current disk metrics."""
         yield CounterMetricFamily(
-            "kvnode_log_syncs", "Data syncs of the log since the start.", value=self._journal.syncs
+            "kvnode_log_syncs", "Syncs of the Raft log to disk.", value=self._journal.syncs
         )
         yield GaugeMetricFamily(
             "kvnode_log_calls_pending",
-            "Calls that wait for the log's disk.",
+            "Raft log operations that wait for the disk.",
             value=self._journal.pending(),
         )
         yield GaugeMetricFamily(
@@ -43,69 +39,68 @@ class DiskCollector(Collector):
         )
         yield GaugeMetricFamily(
             "kvnode_volume_full",
-            "1 while the volume is full and the log takes no entries.",
+            "1 while the volume is full and the log accepts no entries.",
             value=float(self._space.full),
         )
         try:
             free = self._data_dir.free_bytes()
         except KvnodeError:
-            return  # a scrape must not fail because a volume does; that is in the log
+            return  # a failing volume must not fail the scrape; the log reports it
         yield GaugeMetricFamily(
-            "kvnode_volume_free_bytes", "Bytes that may still be written.", value=free
+            "kvnode_volume_free_bytes", "Free space on the data volume.", value=free
         )
 
 
 class MemoryCollector(Collector):
-    """What a node keeps in memory on purpose. The rest is Python's, and free memory that was not returned."""
+    """Exports the size of the log and the caches. The rest of the process's memory belongs to Python."""
 
     def __init__(self, parts: Callable[[], Mapping[str, int]]) -> None:
-        """``parts`` returns the bytes of each part."""
+        """``parts`` returns the size of each component in bytes."""
         self._parts = parts
 
     def collect(self) -> Iterator[Metric]:
-        """See ``Collector``."""
+        """Yield the memory gauge."""
         memory = GaugeMetricFamily(
             "kvnode_memory_bytes",
-            "Memory taken by the retained log and by RocksDB.",
+            "Memory used by the retained log, RocksDB and the row cache.",
             labels=("part",),
         )
         yield _filled(memory, self._parts().items())
 
 
 _PER_PEER = (
-    ("frames_out", "Frames sent."),
-    ("bytes_out", "Bytes sent."),
-    ("frames_in", "Frames received."),
-    ("bytes_in", "Bytes received."),
-    ("dropped", "Raft messages not sent: no connection, or full."),
-    ("connects", "Connections made."),
-    ("disconnects", "Connections lost."),
+    ("frames_out", "Frames sent to the peer."),
+    ("bytes_out", "Bytes sent to the peer."),
+    ("frames_in", "Frames received from the peer."),
+    ("bytes_in", "Bytes received from the peer."),
+    ("dropped", "Raft messages dropped because the connection was down or its buffer was full."),
+    ("connects", "Connections established to the peer."),
+    ("disconnects", "Connections to the peer that were lost."),
 )
-_WHOLE = (
-    ("accepted", "Connections accepted."),
-    ("refused", "Introductions refused, by us or by a peer."),
+_TOTALS = (
+    ("accepted", "Connections accepted on the peer port."),
+    ("refused", "Handshakes rejected by this node or by a peer."),
     ("secret_refused", "Peers that did not prove the peer secret."),
-    ("tls_refused", "Peers refused for want of TLS or of a good certificate."),
-    ("protocol_errors", "Connections ended because a peer broke the protocol."),
-    ("strangers_dropped", "Connections closed before any introduction."),
-    ("messages_foreign", "Raft messages of other clusters, ignored."),
-    ("identity_conflicts", "One incarnation seen at two places."),
-    ("requests_timed_out", "Requests to peers without an answer in time."),
-    ("snapshots_sent", "Snapshots sent."),
-    ("snapshots_received", "Snapshots received."),
+    ("tls_refused", "Peers rejected because they lacked TLS or a valid certificate."),
+    ("protocol_errors", "Connections closed because a peer violated the protocol."),
+    ("strangers_dropped", "Connections closed before the handshake."),
+    ("messages_foreign", "Raft messages from other clusters that were ignored."),
+    ("identity_conflicts", "Times that two processes used the same node ID."),
+    ("requests_timed_out", "Requests to peers that timed out."),
+    ("snapshots_sent", "Snapshots sent to peers."),
+    ("snapshots_received", "Snapshots received from a leader."),
 )
 
 
 class TransportCollector(Collector):
-    """Traffic with the other nodes."""
+    """Exports the counters of the peer transport."""
 
     def __init__(self, metrics: TransportMetrics) -> None:
-        """Remember whom to ask."""
         self._metrics = metrics
 
     def collect(self) -> Iterator[Metric]:
-        """See ``Collector``."""
-        for name, text in _WHOLE:
+        """Yield the totals and the per-peer metrics."""
+        for name, text in _TOTALS:
             value = float(getattr(self._metrics, name))
             yield CounterMetricFamily(f"kvnode_peers_{name}", text, value=value)
         peers = sorted(self._metrics.peers.items())
@@ -113,7 +108,7 @@ class TransportCollector(Collector):
             family = CounterMetricFamily(f"kvnode_peer_{name}", text, labels=("peer",))
             yield _filled(family, ((node, getattr(found, name)) for node, found in peers))
         rtt = GaugeMetricFamily(
-            "kvnode_peer_rtt_seconds", "Last round trip of a ping; 0: none yet.", labels=("peer",)
+            "kvnode_peer_rtt_seconds", "Round-trip time of the last ping, or 0.", labels=("peer",)
         )
         yield _filled(rtt, ((node, found.rtt_s) for node, found in peers))
 

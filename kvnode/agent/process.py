@@ -1,4 +1,4 @@
-"""The process that a node lives in: signals tell it to stop, and some errors end it at once."""
+"""Handles the signals and the fatal errors of the node's process."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 
 class Process:
-    """This process.
+    """The lifecycle of the node's process.
 
     Attributes:
-        stop: Set when the node has to stop in good order.
-        is_patient: Whether SIGTERM said so: a program sends it, which may restart nodes without checking the
-            others first.
+        stop: Set when the node should shut down gracefully.
+        is_patient: Whether SIGTERM requested the shutdown. A supervisor sends it without checking the
+            other nodes, so the node first waits for them to have a majority without it.
     """
 
     def __init__(self, config: Config, logs: Logs) -> None:
-        """Take no signals yet."""
+        """Create the process state. Signals are handled only after ``take_signals``."""
         self._config = config
         self._logs = logs
         self.stop = asyncio.Event()
@@ -46,10 +46,10 @@ class Process:
         signals.take()
 
     def _signalled(self, number: signal.Signals) -> None:
-        """Stop in good order at the first signal, at once at the second.
+        """Shut down gracefully on the first signal, and exit immediately on the second.
 
-        The first one may come while the node leaves because somebody asked for that over HTTP: a kubelet
-        sends it after a ``preStop`` hook.
+        A shutdown requested over HTTP does not count as the first signal, because the kubelet sends
+        SIGTERM after a ``preStop`` hook.
         """
         if self._has_signal:
             _LOG.warning("stopped_at_once", signal=number.name)
@@ -59,7 +59,7 @@ class Process:
         self.stop.set()
 
     def fail(self, error: MustStop) -> None:
-        """End now: the node must not confirm anything that is not on disk (RC-8)."""
+        """Exit or restart immediately, so that the node acknowledges nothing that is not on disk (RC-8)."""
         _LOG.error(
             "node_must_stop",
             reason=type(error).__name__,
@@ -68,25 +68,27 @@ class Process:
         )
         came_back = isinstance(error, Removed) and not error.served
         heals = isinstance(error, CorruptLog) and self._config.heal_corruption
-        lacks_room = not self._config.dev and begin_waiting(error, self._config.data_dir)
-        if (came_back or heals or lacks_room) and not self.stop.is_set():
-            self.start_over()  # an old volume came back, damage was marked, or there must be room first
+        lacks_space = not self._config.dev and begin_waiting(error, self._config.data_dir)
+        if (came_back or heals or lacks_space) and not self.stop.is_set():
+            self.start_over()  # the new process rejoins, heals or waits for space
         self._exit(0 if came_back else 1)
 
     def callback_failed(self, _loop: object, context: dict[str, Any]) -> None:
-        """A callback raised. After a failed assertion, continuing could destroy data (RC-75)."""
+        """Log an exception from a callback. Exit after a failed assertion, which could destroy data
+        (RC-75).
+        """
         error = context.get("exception")
         _LOG.error("callback_failed", what=context.get("message", ""), exc_info=error)
         if isinstance(error, AssertionError | MustStop):
             self._exit(1)
 
     def start_over(self) -> NoReturn:
-        """Replace this process by a new one with the same process id; nothing stays open."""
+        """Replace this process with a fresh one that has the same process ID and arguments."""
         signals.hold()
         self._logs.close()
         os.execv(sys.executable, sys.orig_argv)
 
     def _exit(self, code: int) -> NoReturn:
         self._logs.close()
-        # Not sys.exit, which would run the orderly stop and write to the disk.
+        # sys.exit would run the graceful shutdown, which writes to the disk.
         os._exit(code)

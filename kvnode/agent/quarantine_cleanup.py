@@ -1,11 +1,12 @@
-"""Removes data that were set aside because the cluster had removed this node (RC-51).
+"""Deletes data that was quarantined because the cluster had removed this node (RC-51).
 
-Each time that a removed node comes back, its old data move to a directory of their own. Nobody needs them
-once the new incarnation has everything that the leader has; they are kept for ``old_data_keep_s`` longer, for
-people. Damaged data (decision 0008) stay until somebody removes them: they are the trace of a failing disk.
+Each time a removed node returns, its old data moves to a new ``set-aside-*`` directory. That data is
+not needed once the node has caught up, but the newest copy is kept for ``old_data_keep_s`` so that an
+operator can inspect it. Corrupt data (decision 0008) is never deleted automatically, because it is
+evidence of a failing disk.
 
-One directory always stays, if only empty: it says that this volume belonged to a cluster, and that its node
-must not found another one.
+One directory always remains, even if empty. It shows that the volume belonged to a cluster, so the node
+must not bootstrap another one.
 """
 
 from __future__ import annotations
@@ -26,22 +27,22 @@ INTERVAL_S = 600.0
 
 
 class OldData:
-    """Looks at a data directory from time to time."""
+    """Periodically deletes old quarantine directories."""
 
     def __init__(self, path: str, keep_s: float, is_complete: Callable[[], bool]) -> None:
-        """Remove nothing yet.
+        """Create the cleanup task.
 
         Args:
             path: The data directory.
-            keep_s: How long the newest of the old data are kept; those before them go at once.
-            is_complete: Whether this node is a member and has caught up.
+            keep_s: How long the newest quarantined data is kept. Older copies are deleted immediately.
+            is_complete: Returns whether this node is a member and has caught up.
         """
         self._path = Path(path)
         self._keep_s = keep_s
         self._is_complete = is_complete
 
     async def run(self) -> None:
-        """Look every ``INTERVAL_S`` until cancelled."""
+        """Clean up every ``INTERVAL_S`` until cancelled."""
         while True:
             await asyncio.sleep(INTERVAL_S)
             if self._is_complete():
@@ -54,17 +55,17 @@ class OldData:
                         _LOG.info("old_data_removed", paths=removed)
 
     def remove(self, now: float) -> list[str]:
-        """Remove what is not to be kept, and return its paths. Blocks.
+        """Delete the data that is no longer kept, and return its paths. This call blocks.
 
         Raises:
-            OSError: The volume refuses.
+            OSError: A file cannot be deleted.
         """
         found = [
             entry
             for entry in self._path.glob(f"{SET_ASIDE_PREFIX}*")
             if entry.is_dir() and entry.name != TARGET_NAME
         ]
-        # A directory's time is that of the last file moved into it.
+        # A directory's modification time is the time at which the last file was moved into it.
         found.sort(key=lambda entry: entry.stat().st_mtime_ns)
         removed = []
         for entry in found[:-1]:

@@ -1,7 +1,7 @@
-"""Certificates and the peer secret of one node: read at the start, and again whenever the files change.
+"""Loads a node's certificate and peer secret at startup, and reloads them when their files change.
 
-The files are read and tried out in a thread, since a volume may hang and a handshake needs CPU time. New
-ones are used from the next connection on.
+The files are read and tested in a thread, because a volume may hang and a handshake needs CPU time. New
+values apply to new connections.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ _LOG = structlog.get_logger("kvnode.tls")
 LOOK_S = 10.0
 """How often the files are checked for changes."""
 _WARN_SHARE = 1 / 6
-"""Warn when less than this share of a certificate's life is left; it is usually renewed at a third."""
+"""Warn when less than this fraction of a certificate's lifetime is left. Renewal usually happens at a
+third.
+"""
 _WARN_EVERY_S = 3600.0
 _SECRET_BYTES_MAX = 64 * 1024
 _TLS_VERSIONS = {"tls12": ssl.TLSVersion.TLSv1_2, "tls13": ssl.TLSVersion.TLSv1_3}
@@ -42,7 +44,7 @@ class Security(Collector):
     """Provides TLS contexts and secrets for both ports."""
 
     def __init__(self, config: Config, *, clock: Callable[[], float] = time.time) -> None:
-        """Read everything; blocks.
+        """Load the certificate and the secret. This call blocks.
 
         Raises:
             SettingError: A file cannot be used.
@@ -53,14 +55,14 @@ class Security(Collector):
         self._warn_after = float("-inf")
         self._log_limiter = LogLimiter(60.0, total_per_interval=5)
         self.http_refused = 0
-        """Handshakes that failed on the HTTP port."""
+        """The number of failed handshakes on the HTTP port."""
         self.on_secrets: Callable[[Secrets], None] = lambda _: None
-        """Called with new secrets."""
+        """Called with the new secrets after a reload."""
         self._certificate: Watched[Contexts] | None = None
         if config.tls_cert_file:
             files = tls_files(config)
             self._certificate = Watched("certificate", files.paths, lambda: build(files))
-            self._note("certificate_loaded")
+            self._log_certificate("certificate_loaded")
         secret_files = (config.peer_secret_file,) if config.peer_secret_file else ()
         self._secrets = Watched("peer secret", secret_files, lambda: read_secrets(config))
 
@@ -71,7 +73,7 @@ class Security(Collector):
 
     @property
     def peers(self) -> PeerTls | None:
-        """TLS for the transport; None: plain connections."""
+        """The TLS settings of the peer transport, or None for plain connections."""
         certificate, config = self._certificate, self._config
         if certificate is None or config.tls_peers == "off":
             return None
@@ -83,34 +85,34 @@ class Security(Collector):
 
     @property
     def http(self) -> Callable[[], ssl.SSLContext] | None:
-        """Returns the TLS context for the next HTTP connection; None: plain HTTP."""
+        """A function that returns the TLS context for the next HTTP connection, or None for plain HTTP."""
         certificate = self._certificate
         if certificate is None or not self._config.tls_http:
             return None
         return lambda: certificate.value.http
 
     async def look(self, *, again: bool = False) -> None:
-        """Reload changed files; with ``again`` all of them."""
+        """Reload the files that have changed, or all of them if ``again`` is set."""
         async with self._busy:
             if self._certificate is not None and await asyncio.to_thread(
                 self._certificate.refresh, again=again
             ):
                 self._warn_after = float("-inf")
-                self._note("certificate_reloaded")
+                self._log_certificate("certificate_reloaded")
             if await asyncio.to_thread(self._secrets.refresh, again=again):
                 self.on_secrets(self._secrets.value)
                 _LOG.info("peer_secret_reloaded", accepted=len(self._secrets.value.accepted))
         self._warn()
 
     async def watch(self) -> None:
-        """Look for changed files until cancelled."""
+        """Poll the files for changes until cancelled."""
         while True:
             self._warn()
             await asyncio.sleep(LOOK_S)
             await self.look()
 
-    def _note(self, event: str) -> None:
-        assert self._certificate is not None, "called when there is one"
+    def _log_certificate(self, event: str) -> None:
+        assert self._certificate is not None, "called only with a certificate"
         leaf = self._certificate.value.leaf
         _LOG.info(
             event,
@@ -121,7 +123,7 @@ class Security(Collector):
         )
 
     def _warn(self) -> None:
-        """Log, at most once an hour, that a certificate expires soon."""
+        """Log an expiring or invalid certificate, at most once per hour."""
         now = self._clock()
         if self._certificate is None or now < self._warn_after:
             return
@@ -142,7 +144,7 @@ class Security(Collector):
         self._warn_after = now + _WARN_EVERY_S
 
     def http_handshake_failed(self, refusal: Refusal) -> None:
-        """A TLS handshake on the HTTP port failed; clients are many, so few lines are logged."""
+        """Count a failed TLS handshake on the HTTP port, and log it subject to a rate limit."""
         self.http_refused += 1
         if self._log_limiter.allows(refusal.host, time.monotonic()):
             _LOG.info(
@@ -150,7 +152,7 @@ class Security(Collector):
             )
 
     def collect(self) -> Iterator[Metric]:
-        """See ``Collector``; nothing without a certificate or a secret file."""
+        """Yield the TLS metrics. A node without a certificate or a secret file has none."""
         certificate = self._certificate
         if certificate is not None:
             now, leaf = self._clock(), certificate.value.leaf
@@ -167,7 +169,7 @@ class Security(Collector):
                 )
             yield CounterMetricFamily(
                 "kvnode_tls_http_refused",
-                "Connections of the HTTP port that failed the handshake or spoke no TLS.",
+                "HTTP connections that failed the TLS handshake or did not use TLS.",
                 value=self.http_refused,
             )
         watched: list[tuple[str, Watched[Contexts] | Watched[Secrets]]] = []
@@ -176,11 +178,11 @@ class Security(Collector):
         if self._config.peer_secret_file:
             watched.append(("peer_secret", self._secrets))
         reloads = CounterMetricFamily(
-            "kvnode_tls_reloads", "Changes of files that were taken over.", labels=("what",)
+            "kvnode_tls_reloads", "Successful reloads of a certificate or secret.", labels=("what",)
         )
         failures = CounterMetricFamily(
             "kvnode_tls_reload_failures",
-            "Changes of files that could not be used; the old ones stayed in force.",
+            "Failed reloads, after which the old certificate or secret stays in use.",
             labels=("what",),
         )
         for what, one in watched:
@@ -191,11 +193,13 @@ class Security(Collector):
             yield failures
 
 
-_RENEW = "put a new certificate and key in its place; they are taken over within seconds, without a restart"
+_RENEW = (
+    "replace the certificate and key files; the node reloads them within seconds, without a restart"
+)
 
 
 def tls_files(config: Config) -> TlsFiles:
-    """Return the certificate's files; the settings name one."""
+    """Return the TLS files and options. The settings must name a certificate."""
     peers = config.tls_peers != "off"
     return TlsFiles(
         cert=config.tls_cert_file,
@@ -208,7 +212,7 @@ def tls_files(config: Config) -> TlsFiles:
 
 
 def read_secrets(config: Config) -> Secrets:
-    """Return the peer secrets: from the file, else from the setting, else none.
+    """Return the peer secrets from the file, or else from the setting. Without either, there are none.
 
     Raises:
         SettingError: The file cannot be read, or contains no secret.
@@ -227,7 +231,7 @@ def read_secrets(config: Config) -> Secrets:
     except ValueError as error:
         raise SettingError(f"--peer-secret-file: {path}: {error}") from error
     if content.startswith(BOM_UTF8):
-        text = BYTE_ORDER_MARK + text  # version 0.1.0 takes it for a part of the first secret
+        text = BYTE_ORDER_MARK + text  # version 0.1.0 treats the mark as part of the first secret
         if text.startswith(MARKED_REMARK):
             advice = (
                 "save it without its byte-order mark: version 0.1.0 takes the comment for a secret"

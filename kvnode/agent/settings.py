@@ -1,4 +1,4 @@
-"""What the agent works out from the settings: addresses, sources of peers, bounds by the volume's size."""
+"""Derives runtime values from the settings: addresses, peer discovery, and limits that fit the volume."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LOOPBACK = ("127.", "::1", "localhost")
 
 
 def discovery(config: Config) -> Discovery:
-    """Return the sources of addresses of other nodes.
+    """Create the discovery of other nodes' addresses.
 
     Raises:
         BadRequest: A value of ``--retry-join`` is not an address.
@@ -29,27 +29,30 @@ def discovery(config: Config) -> Discovery:
 
 
 def resolver(config: Config) -> Resolve:
-    """Return what looks names up at each dial: the DNS servers of the settings, if any, then the system."""
+    """Return the resolver for peer names. It uses the configured DNS servers, if any, and then the
+    system's.
+    """
     system = ThreadResolver()
     return NameResolver(config.dns_servers, system) if config.dns_servers else system
 
 
 def fit_to_volume(config: Config) -> Config:
-    """Cut what the log, the history and the engine may hold to the size of the volume of ``data_dir``."""
+    """Reduce the size limits of the log, the history and the write buffer to fit the data volume."""
     volume = volume_bytes(config.data_dir)
     return replace(
         config,
         log_bytes_max=min(config.log_bytes_max, volume // 4),
-        # For a moment there may be twice as much, and while it is rewritten the engine holds old
-        # and new tables at a time.
+        # The history may briefly reach twice its limit, and compaction keeps old and new tables
+        # together.
         history_bytes_max=min(config.history_bytes_max, volume // 32),
-        # A compaction writes up to a dozen buffers before it removes any: they must fit into the reserve.
+        # A compaction writes up to a dozen buffers before it removes any, and they must fit into the
+        # reserve.
         write_buffer_bytes=min(config.write_buffer_bytes, reserve_bytes(volume) // 16),
     )
 
 
 def kubernetes_doubts(config: Config) -> str:
-    """Explain to an operator which settings for Kubernetes cannot work; empty: all can."""
+    """Return a warning about Kubernetes settings that cannot work, or an empty string."""
     name = config.kubernetes_statefulset
     for flag, given in (
         ("--kubernetes-leader-label", config.kubernetes_leader_label),
@@ -77,24 +80,24 @@ def peer_address(config: Config) -> Address:
     Raises:
         SettingError: ``--advertise`` is not an address.
     """
-    given = config.advertise or _shown(config.bind) or _own_address()
+    given = config.advertise or _advertised_host(config.bind) or _own_address()
     try:
         address = parse_address(given, config.peer_port)
     except ValueError as error:
         raise SettingError(f"--advertise: {error}") from error
-    # 0.0.0.0 only means something for listening: a peer that dialled it would reach itself.
+    # A wildcard is valid only for listening. A peer that connected to it would reach itself.
     return address._replace(host=_own_address()) if address.host in _WILDCARDS else address
 
 
 def http_address(config: Config, port: int) -> str:
-    """Return the address at which clients reach this node, as far as it knows; empty: no HTTP server."""
+    """Return the address at which clients reach this node, or an empty string without an HTTP server."""
     if port < 0:
         return ""
-    return str(Address(_shown(config.client) or peer_address(config).host, port))
+    return str(Address(_advertised_host(config.client) or peer_address(config).host, port))
 
 
-def _shown(hosts: str) -> str:
-    """Return where others reach a port that listens on ``hosts``; empty: at any address of this machine."""
+def _advertised_host(hosts: str) -> str:
+    """Choose the host to advertise among the listen addresses. Return an empty string for a wildcard."""
     found = listen_hosts(hosts)
     if _WILDCARDS.intersection(found):
         return ""

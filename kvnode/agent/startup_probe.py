@@ -1,9 +1,10 @@
-"""Answers health probes from a thread of its own while the node reads its data.
+"""Serves health probes from a separate thread while the node opens its data.
 
-Reading blocks the event loop, and a long log, or a snapshot that a crash left half loaded, can take minutes.
-Kubernetes' startup probe waits that long, and an operator wants to see how far it is. Until then aiohttp's
-server answers on the HTTP port, on a second event loop; between the two a probe may be refused once. Where it
-cannot listen (the port is taken, port 0) nobody answers, and the node's own server says why.
+Opening the data blocks the event loop, and can take minutes with a long log or a partly loaded
+snapshot. Kubernetes' startup probe waits that long, and operators want to see the progress. Meanwhile,
+an aiohttp server on a second event loop listens on the HTTP port. One probe may fail while the main
+server takes over. If this server cannot listen, it stays silent, and the main server reports the error
+later.
 """
 
 from __future__ import annotations
@@ -26,29 +27,31 @@ from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 
 _CLIENT_S = 2.0
-"""Time limit for one client."""
+"""The timeout for one connection."""
 _CLIENTS_MAX = 64
-"""More would take files that the data needs."""
+"""The connection limit. More connections would use file descriptors that opening the data needs."""
 _END_S = 0.5
-"""For those who are being answered when the node's own server takes over."""
+"""The time that open requests get to finish when the main server takes over."""
 _SILENT = logging.getLogger("kvnode.agent.startup_probe")
-"""aiohttp would log a traceback for each request that is not HTTP."""
+"""A disabled logger, because aiohttp would log a traceback for each request that is not HTTP."""
 _SILENT.disabled = True
 
 
 class StartupProbeServer:
-    """``open``, then ``report`` at each step, then ``close``."""
+    """The temporary HTTP server. Call ``open``, then ``report`` at each startup step, and then
+    ``close``.
+    """
 
     def __init__(
         self, name: str, host: str, port: int, tls: Callable[[], ssl.SSLContext] | None
     ) -> None:
-        """Listen nowhere yet.
+        """Create the server. It listens only after ``open``.
 
         Args:
-            name: This node's, which every answer contains.
-            host: As for the HTTP server.
-            port: The same; 0 and below: no server.
-            tls: Returns the TLS context for a connection; None: plain HTTP.
+            name: The node's name, which every response contains.
+            host: The listen addresses of the HTTP server.
+            port: The HTTP port. With 0 or less, no server is started.
+            tls: Returns the TLS context for a connection, or is None for plain HTTP.
         """
         self._name = " ".join(name.split())
         self._host, self._port = host, port
@@ -56,10 +59,10 @@ class StartupProbeServer:
         self._doing = "starting"
         self._since = time.monotonic()
         self._loop: asyncio.AbstractEventLoop | None = None
-        """The thread's, while it runs."""
+        """The thread's event loop, while the server runs."""
 
     def open(self) -> None:
-        """Start to answer."""
+        """Start the thread and listen."""
         if self._port > 0:
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(
@@ -69,7 +72,7 @@ class StartupProbeServer:
             self._run(self._listen())
 
     def report(self, doing: str) -> None:
-        """Say what the node is doing now."""
+        """Set the startup step that responses show."""
         self._doing = doing
 
     def close(self) -> None:
@@ -82,12 +85,12 @@ class StartupProbeServer:
             self._loop = None
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
-        """Wait until the thread has done it."""
+        """Run a coroutine on the server's thread and wait for it."""
         assert self._loop is not None, "open"
         asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     async def _listen(self) -> None:
-        self._server = web.Server(self._answer, access_log=None, logger=_SILENT)
+        self._server = web.Server(self._respond, access_log=None, logger=_SILENT)
         self._listener: PlainListener | TlsListener | None = None
         with suppress(OSError):
             self._listener = await listen(self._host, self._port, self._connect, self._tls)
@@ -105,13 +108,13 @@ class StartupProbeServer:
         if self._listener is not None:
             await self._listener.wait_closed()
 
-    async def _answer(self, request: web.BaseRequest) -> web.Response:
+    async def _respond(self, request: web.BaseRequest) -> web.Response:
         path = request.path
         code: ErrorCode | None = None
         if path == "/health/live":
             status, body = 200, "live\nok   process: it opens its data\n"
         elif path.startswith("/v1/"):
-            # Consul's clients retry only after these words; after a 503 they give up their locks.
+            # Consul's clients retry after this message, but release their locks after a 503.
             status, body = 500, "No cluster leader"
             code = ErrorCode.NO_LEADER
         elif path != "/health" and not path.startswith("/health/"):
@@ -130,9 +133,9 @@ class StartupProbeServer:
         }
         if code is not None:
             headers[ERROR_HEADER] = code
-        answer = web.Response(status=status, text=body, headers=headers)
-        answer.force_close()
-        return answer
+        response = web.Response(status=status, text=body, headers=headers)
+        response.force_close()
+        return response
 
 
 class ReportingSnapshotStore(FileSnapshotStore):
@@ -141,7 +144,7 @@ class ReportingSnapshotStore(FileSnapshotStore):
     report: Callable[[str], None] | None = None
 
     def read(self, handle: str) -> Iterator[bytes]:
-        """Yield its chunks."""
+        """Yield the chunks of a snapshot and report the progress."""
         total = 0
         for chunk in super().read(handle):
             total += len(chunk)

@@ -1,4 +1,4 @@
-"""Stops this node when a newer process uses its data directory, where the file system has no locks."""
+"""Stops this node if a newer process takes over its data directory on a file system without locks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from kvnode.errors import DirectoryInUse, DiskFailed, MustStop
 
 
 async def watch_epoch(data_dir: DataDir, fatal: Callable[[MustStop], None]) -> None:
-    """Check every second: a node that writes nothing would not notice otherwise."""
+    """Check the directory's epoch every second, because a node that is not writing would not notice
+    otherwise.
+    """
     while True:
         await asyncio.sleep(WATCH_S)
         try:

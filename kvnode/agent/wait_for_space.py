@@ -1,8 +1,8 @@
-"""Starting over after a write failed because the volume was full.
+"""Restarts the node after a write failed on a full volume.
 
-The monitor of free space (``disk_space``) stops writing before. Where a volume fills faster than it looks, a
-write fails, and the process must end (RC-8). The one that takes its place waits until there is space, answers
-health probes meanwhile, and then reads back what is on disk.
+``disk_space`` normally stops writes earlier. If the volume fills between two checks, a write fails and
+the process must exit (RC-8). The process that replaces it waits for free space, serves health probes
+meanwhile, and then recovers from the disk.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from kvnode.errors import DiskFailed, MustStop
 _LOG = structlog.get_logger("kvnode.agent")
 
 _WAITS = "_KVNODE_WAITS_FOR_ROOM"
-"""Environment variable for the process that takes this one's place."""
+"""The environment variable that tells the next process to wait."""
 
 
 def begin_waiting(error: MustStop, data_dir: str) -> bool:
-    """Return whether the disk failed for want of space; if so, the next process will wait.
+    """Return whether the disk failed because it is full. If so, tell the next process to wait.
 
-    The volume says it: RocksDB does not give the reason for each of its errors.
+    This checks the volume itself, because RocksDB does not give the cause of every error.
     """
     if not isinstance(error, DiskFailed):
         return False
     try:
-        free, reserve = _look(data_dir)
+        free, reserve = _free_and_reserve(data_dir)
     except OSError:
         return False
     if free >= full_bytes(reserve):
@@ -41,30 +41,31 @@ def begin_waiting(error: MustStop, data_dir: str) -> bool:
 
 
 async def wait_for_room(data_dir: str, report: Callable[[str], None], stop: asyncio.Event) -> None:
-    """Return when there is space or ``stop`` is set, and at once if the process before did not lack any.
+    """Wait for free space or for ``stop``. Return immediately unless the previous process ran out of
+    space.
 
     Args:
         data_dir: The data directory.
-        report: Told what the node waits for.
-        stop: Set when the node has to stop.
+        report: Receives progress messages.
+        stop: Set when the node should stop.
 
     Raises:
-        OSError: The volume does not answer.
+        OSError: The volume's free space cannot be read.
     """
     if not os.environ.pop(_WAITS, ""):
         return
-    free, reserve = _look(data_dir)
-    # When it opens, RocksDB writes its buffers out, and may compact.
+    free, reserve = _free_and_reserve(data_dir)
+    # When RocksDB opens, it flushes its buffers and may compact.
     needed = reserve // 2
     _LOG.warning("waiting_for_room", free_bytes=free, needed_bytes=needed)
     while free < needed and not stop.is_set():
         report(f"the volume is full: {free >> 10} KiB are free, and {needed >> 10} KiB are needed")
         with suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), INTERVAL_S)
-        free, _ = _look(data_dir)
+        free, _ = _free_and_reserve(data_dir)
 
 
-def _look(path: str) -> tuple[int, int]:
-    """Return how many bytes are free on a volume, and how many should be."""
+def _free_and_reserve(path: str) -> tuple[int, int]:
+    """Return a volume's free bytes and its reserve."""
     volume = os.statvfs(path)
     return volume.f_bavail * volume.f_frsize, reserve_bytes(volume.f_blocks * volume.f_frsize)

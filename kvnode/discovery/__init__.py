@@ -1,26 +1,23 @@
-"""Where other nodes may be: addresses from settings and from DNS. Never who belongs to the cluster.
+"""Finds the addresses of other nodes in the settings and in DNS. It never determines membership.
 
-Vocabulary:
-
-- *seed*: an address to try; the host is a name wherever there is one.
-- *round*: one set of DNS queries with one resolver, bounded in time.
-- *nobody yet*: NXDOMAIN or no data; what a Service says before its first pod. Not a failure.
-- *last good answer*: the newest one that named anybody; it stays in force while DNS is empty or ill.
+A *seed* is an address to try, with a host name wherever there is one. A *round* is one set of DNS
+queries with one resolver and one timeout. NXDOMAIN or an empty response is not a failure, because a
+Service returns that before its first pod exists. The last non-empty result stays in use while DNS is
+empty or failing.
 
 Invariants:
 
-- A seed adds an address to dial, nothing else: no answer, however wrong, stale or foreign, adds or
-  removes a member or changes a quorum (RC-56). Whoever answers at a seed must introduce itself.
-- A node draws no conclusion from its own absence: its pod is in DNS only after its process started,
-  and a dead node's pod stays listed for minutes.
-- Names, not IPs, wherever DNS gives names: they are resolved again at each dial (RC-53). A name with several
-  addresses is asked at each of them besides: it may be that of all nodes.
-- The same pods give the same list, whatever order the name server chose.
-- Rounds never overlap, and nothing here runs on the path of a request.
-- Each round has a resolver of its own, because c-ares caches inside the process.
+- A seed only adds an address to connect to. No DNS result adds or removes a member or changes a quorum
+  (RC-56). The node at a seed must identify itself in the handshake.
+- A node draws no conclusion from its own absence. Its pod appears in DNS only after its process has
+  started, and a dead node's pod stays listed for minutes.
+- Seeds are names rather than IP addresses where possible, and are resolved again for each connection
+  (RC-53). Each address of a name is also tried separately, because one name may cover all nodes.
+- The same pods give the same list, regardless of the order in which the name server returns them.
+- Rounds never overlap, and no client request waits for one.
+- Each round creates a new resolver, because c-ares caches inside the process.
 
-Not done here: the Kubernetes API (the number of replicas is the agent's business), mDNS, cloud
-providers' inventories, and Consul's gossip.
+The Kubernetes API, mDNS, cloud auto-join and Consul's gossip are not used for discovery.
 """
 
 from kvnode.discovery.discovery import Discovery

@@ -1,4 +1,4 @@
-"""``Discovery``: every source together, with a memory of the last good answer."""
+"""Combines ``--retry-join`` and DNS, and caches the last non-empty DNS result."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ log = structlog.get_logger(__name__)
 
 
 class Discovery:
-    """Finds addresses to try. It never adds or removes a member; the driver asks the nodes that answer.
+    """Finds addresses to try. It never adds or removes a member.
 
-    Rounds never overlap: a call during a round waits for that round's result. An answer is kept for its
-    TTL, at least ``TTL_FLOOR_S`` and at most ``TTL_CEILING_S``. When a later round fails or is empty,
-    the last good answer stays in force and ``reason`` says why (RC-56).
+    A call during a DNS round waits for that round's result. A result is cached for its TTL, clamped to
+    ``TTL_FLOOR_S`` and ``TTL_CEILING_S``. If a later round fails or is empty, the last non-empty result
+    stays in use (RC-56).
 
     Attributes:
-        reason: Why the newest round gave nothing new; empty when it was good.
-        failed: Whether DNS itself failed in the newest round.
+        reason: Why the latest round found no address, or empty if it found one.
+        failed: Whether DNS itself failed in the latest round.
     """
 
     def __init__(
@@ -38,12 +38,12 @@ class Discovery:
         resolve: Resolve | None = None,
         ask: Callable[[DiscoverySettings], Awaitable[Answer]] = look_up,
     ) -> None:
-        """Ask nothing yet.
+        """Parse the settings. No query is sent yet.
 
         Args:
-            settings: With the addresses to try (``retry_join``) and the name to ask DNS for (``join_srv``).
-            resolve: Gives the IPs of a name; None: names are left as they are.
-            ask: Runs one DNS round; tests pass their own.
+            settings: The addresses to try (``retry_join``) and the DNS name to query (``join_srv``).
+            resolve: Returns the IP addresses of a name. With None, names are not resolved.
+            ask: Runs one DNS round. Tests replace it.
 
         Raises:
             BadRequest: A value of ``--retry-join`` is not an address.
@@ -62,51 +62,50 @@ class Discovery:
 
     @property
     def problem(self) -> str:
-        """Why the newest round found nobody, and what an operator can do about it; empty: it did."""
+        """Why the latest round found no address and what the operator can do, or empty if it found one."""
         if not self.reason:
             return ""
         if self.failed:
             return (
                 f"{self.reason}: check --dns-servers (else /etc/resolv.conf), and that a NetworkPolicy lets "
-                "this node ask port 53 over UDP and TCP"
+                "this node reach port 53 over UDP and TCP"
             )
         return (
-            f"{self.reason}: nobody is listed yet; should that last, check --join-srv, and that the headless "
+            f"{self.reason}: no node is listed yet; if this persists, check --join-srv and that the headless "
             "Service publishes pods that are not ready"
         )
 
     async def lookup(self) -> list[str]:
-        """Return the addresses of ``--retry-join`` as written, then those from DNS by ordinal; may be empty.
+        """Return the addresses from ``--retry-join``, followed by those from DNS in ordinal order.
 
-        Where Consul's gossip port is written, the address has kvnode's.
-
-        Never raises for what DNS says; takes at most the settings' ``round_timeout_s``.
+        Consul's gossip port is replaced by kvnode's peer port. DNS errors are not raised, and the call
+        takes at most ``round_timeout_s``.
         """
         loop = asyncio.get_running_loop()
         if self._settings.join_srv and loop.time() >= self._fresh_until:
             if self._round is None:
-                self._round = loop.create_task(self._ask_dns(), name="discovery round")
+                self._round = loop.create_task(self._run_round(), name="discovery round")
             await asyncio.shield(self._round)
         return [*dict.fromkeys(map(str, (*self._retry_join.seeds, *self._last_good)))]
 
     def discover(self, done: Done[list[str]]) -> None:
-        """Call ``done`` with every address to ask, in a later turn of the running loop.
+        """Look up all addresses in a task, and pass them to ``done``.
 
-        After ``close`` it gets ``PeerUnreachable``.
+        If ``close`` cancels the task, ``done`` receives ``PeerUnreachable``.
         """
         task = asyncio.get_running_loop().create_task(self._discover(done), name="discover")
         self._waiting.add(task)
         task.add_done_callback(self._waiting.discard)
 
     def tried(self, address: str, problem: str) -> None:
-        """Note that an address was asked; ``problem`` says why nobody answered, empty when somebody did.
+        """Record a connection attempt. ``problem`` is the reason for its failure, or empty on success.
 
-        An address that stays silent is logged as the operator wrote it.
+        An address that stays unreachable is logged as the operator wrote it.
         """
         self._retry_join.tried(address, problem)
 
     async def close(self) -> None:
-        """Cancel what is under way. Idempotent."""
+        """Cancel the running lookups. Idempotent."""
         tasks = [*self._waiting]
         if self._round is not None:
             tasks.append(self._round)
@@ -126,17 +125,17 @@ class Discovery:
         else:
             done(None, PeerUnreachable(self.problem, took_effect="no"))
 
-    async def _ask_dns(self) -> None:
+    async def _run_round(self) -> None:
         try:
             answer = await self._ask(self._settings)
         finally:
             self._round = None
-        news = answer.reason != self.reason
+        has_changed = answer.reason != self.reason
         self.reason, self.failed = answer.reason, answer.failed
         ttl_s = min(max(answer.ttl_s, TTL_FLOOR_S), TTL_CEILING_S)
         self._fresh_until = asyncio.get_running_loop().time() + ttl_s
         if answer.seeds:
             self._last_good = answer.seeds
-        elif news:
+        elif has_changed:
             emit = log.warning if answer.failed else log.info
             emit("discovery_found_nobody", reason=answer.reason, kept=len(self._last_good))

@@ -1,9 +1,12 @@
-"""Peers from DNS: SRV records of a headless Service first, then its addresses.
+"""Discovers peers through the SRV records of a headless Service, or else through its addresses.
 
-What was observed on a real cluster, and explains most lines below: a Service without endpoints is
-NXDOMAIN, the same as no Service at all, and means "nobody yet"; the bare Service name answers SRV once
-per *port*; answers come in random order; ``aiodns`` does not use the search path; and c-ares caches
-inside the process with no switch, denials for up to an hour, so each round makes a new resolver.
+The code allows for this behavior of real clusters and resolvers:
+
+- A Service without endpoints returns NXDOMAIN, like a missing Service, so that is not a failure.
+- An SRV query for the bare Service name returns one record per port, in random order.
+- ``aiodns`` does not use the search path.
+- c-ares caches inside the process, negative results for up to an hour, so each round needs a new
+  resolver.
 """
 
 from __future__ import annotations
@@ -29,24 +32,24 @@ NO_SUCH_NAME = 4
 BAD_NAME = 8
 TIMED_OUT = 12
 
-UNASKED = -1
-_NOBODY = frozenset({UNASKED, NO_DATA, NO_SUCH_NAME})
-"""Codes that mean "nobody yet" and are no failure (RC-56)."""
+NOT_QUERIED = -1
+_EMPTY_CODES = frozenset({NOT_QUERIED, NO_DATA, NO_SUCH_NAME})
+"""The codes that mean that no peer is listed yet. They are not failures (RC-56)."""
 
 _TEXTS = {
-    UNASKED: "there is no name to ask for",
+    NOT_QUERIED: "there is no name to query",
     NO_DATA: "the name has no such records yet",
     2: "the name server rejected the query as malformed",
     SERVER_FAILURE: "the name server failed or refused",
     NO_SUCH_NAME: "no such name yet",
-    5: "the name server does not do this kind of query",
+    5: "the name server does not support this kind of query",
     6: "the name server refused",
     BAD_NAME: "this is not a host name",
-    10: "the name server's answer was malformed",
+    10: "the name server's response was malformed",
     11: "no name server can be reached",
-    TIMED_OUT: "no name server answered in time",
-    16: "the look-up was cancelled",
-    24: "the look-up was cancelled",
+    TIMED_OUT: "no name server responded in time",
+    16: "the lookup was cancelled",
+    24: "the lookup was cancelled",
 }
 
 SEARCH_MAX = 8
@@ -55,40 +58,40 @@ NAMES_MAX = 6
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiscoverySettings(Config):
-    """The operator's settings, and what only tests change."""
+    """The node's settings, plus discovery parameters that only tests change."""
 
     port_name: str = "raft"
     """Name of the peer port in the Service."""
     search: tuple[str, ...] | None = None
-    """Domains for short names; None: those of resolv.conf."""
+    """The search domains for short names. With None, they are read from resolv.conf."""
     resolv_conf: Path = Path("/etc/resolv.conf")
     query_timeout_s: float = 1.0
-    """For one try of one query."""
+    """The timeout of one attempt of one query."""
     query_tries: int = 2
     round_timeout_s: float = 5.0
-    """For all queries of a round together."""
+    """The timeout of a whole round."""
 
     @property
     def service(self) -> str:
-        """``join_srv``: a headless Service (``kvnode``, ``kvnode.ns.svc.cluster.local``) or a whole SRV name.
+        """The name to query: a headless Service (``kvnode.ns.svc.cluster.local``) or a full SRV name.
 
-        Short names are completed by the search path, those that end in ``.svc`` by ``domain``.
+        The search path completes short names, and ``domain`` completes names that end in ``.svc``.
         """
         name = self.join_srv
         return f"{name}.{self.domain.strip('.')}." if name.endswith(".svc") else name
 
 
 class Answer(NamedTuple):
-    """What one round found."""
+    """The result of one round."""
 
     seeds: list[Address]
-    """Sorted by ordinal; empty when nobody was found."""
+    """The addresses that were found, sorted by ordinal."""
     ttl_s: float
     """Lowest TTL of the records; 0 when there are none."""
     reason: str
-    """Why there are no seeds, for an operator; empty when there are some."""
+    """Why no address was found, for the operator. Empty if there are seeds."""
     failed: bool
-    """Whether DNS itself failed; False for "nobody yet"."""
+    """Whether DNS itself failed, as opposed to listing no peer yet."""
 
 
 class _Records(NamedTuple):
@@ -98,10 +101,10 @@ class _Records(NamedTuple):
 
 
 def candidate_names(name: str, search: Sequence[str]) -> list[str]:
-    """Complete a name as a stub resolver would; full names, each without its trailing dot.
+    """Return the full names that a stub resolver would try, without trailing dots.
 
-    A name with a trailing dot is complete. One with a dot inside is tried as it is first, a single
-    label last. A leading ``_port._tcp.`` does not count as dots.
+    A name with a trailing dot is already complete. A name that contains a dot is tried unchanged first,
+    and a single label last. The dots of a leading ``_port._tcp.`` do not count.
     """
     if name.endswith("."):
         return [name.rstrip(".")]
@@ -128,18 +131,18 @@ def read_search(resolv_conf: Path) -> tuple[str, ...]:
 
 
 def code_text(code: int) -> str:
-    """A c-ares code in words."""
-    return _TEXTS.get(code, f"look-up failed with code {code}")
+    """Describe a c-ares error code."""
+    return _TEXTS.get(code, f"lookup failed with code {code}")
 
 
 async def look_up(settings: DiscoverySettings) -> Answer:
-    """Run one round with a resolver of its own. Never raises for what DNS says.
+    """Run one round with a new resolver. DNS errors are returned in the result, not raised.
 
-    Every way of asking is tried until one finds somebody: per candidate name SRV of the named port,
-    SRV of the bare name filtered by the peer port, then A and AAAA with the peer port.
+    For each candidate name, it tries SRV for the named port, then SRV for the bare name filtered by the
+    peer port, and then A and AAAA. The first query that finds an address ends the round.
     """
     search = read_search(settings.resolv_conf) if settings.search is None else settings.search
-    worst = UNASKED
+    worst = NOT_QUERIED
     opened = open_resolver(
         settings.dns_servers, timeout=settings.query_timeout_s, tries=settings.query_tries
     )
@@ -149,16 +152,16 @@ async def look_up(settings: DiscoverySettings) -> Answer:
                 found = await _look_up_name(resolver, settings, name)
                 if found.seeds:
                     return Answer(in_order(found.seeds), found.ttl_s, "", failed=False)
-                # A name server may well refuse a single label that the search path did not complete.
-                is_label = "." not in _service_of(name) and worst != UNASKED
-                if worst in _NOBODY and not is_label:
+                # Name servers often reject a single label, so that error is not reported.
+                is_label = "." not in _service_of(name) and worst != NOT_QUERIED
+                if worst in _EMPTY_CODES and not is_label:
                     worst = found.code
     except PeerUnreachable as error:
         return Answer([], 0.0, str(error), failed=True)
     except TimeoutError:
         worst = TIMED_OUT
     reason = f"{settings.service}: {code_text(worst)}"
-    return Answer([], 0.0, reason, failed=worst not in _NOBODY)
+    return Answer([], 0.0, reason, failed=worst not in _EMPTY_CODES)
 
 
 async def _look_up_name(
@@ -167,16 +170,16 @@ async def _look_up_name(
     service = _service_of(name)
     srv_name = name if name.startswith("_") else f"_{settings.port_name}._tcp.{name}"
     named = await _query_srv(resolver, srv_name, None)
-    if named.seeds or named.code not in _NOBODY:
+    if named.seeds or named.code not in _EMPTY_CODES:
         return named
     bare = await _query_srv(resolver, service, settings.peer_port)
-    if bare.seeds or bare.code not in _NOBODY:
+    if bare.seeds or bare.code not in _EMPTY_CODES:
         return bare
     return await _query_addresses(resolver, service, settings.peer_port)
 
 
 async def _query_srv(resolver: aiodns.DNSResolver, name: str, port: int | None) -> _Records:
-    """SRV records; ``port`` keeps only those with that port."""
+    """Query SRV records. If ``port`` is given, keep only the records with that port."""
     try:
         result = await resolver.query_dns(name, "SRV")
     except (aiodns.error.DNSError, ValueError) as error:
@@ -198,7 +201,7 @@ async def _query_addresses(resolver: aiodns.DNSResolver, name: str, port: int) -
     )
     seeds = [seed for records in found for seed in records.seeds]
     ttl_s = min((records.ttl_s for records in found if records.seeds), default=0.0)
-    failures = [records.code for records in found if records.code not in _NOBODY]
+    failures = [records.code for records in found if records.code not in _EMPTY_CODES]
     return _Records(seeds, ttl_s, failures[0] if failures else found[0].code)
 
 
@@ -227,6 +230,8 @@ def _service_of(name: str) -> str:
 
 
 def _is_host(target: str) -> bool:
-    """Whether an SRV target can be dialled; ``.`` means "not offered" (RFC 2782)."""
+    """Whether an SRV target is a usable host name. ``.`` means that the service is not offered (RFC
+    2782).
+    """
     bare = target.rstrip(".")
     return 0 < len(bare) <= 253 and not any(c.isspace() or c in "[]/" for c in bare)

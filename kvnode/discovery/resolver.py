@@ -1,8 +1,8 @@
-"""Look-ups by the DNS servers that an operator named (``--dns-servers``).
+"""Resolves names through the DNS servers in ``--dns-servers``.
 
-``getaddrinfo`` only asks the system's resolver. Where other servers are named, SRV targets are known to those
-alone, so that dialling a peer must ask them too (RC-53). Each look-up has a resolver of its own, since c-ares
-caches denials.
+``getaddrinfo`` uses only the system's resolver. SRV targets may be known only to the configured
+servers, so connections to peers must query those too (RC-53). Each lookup creates a new resolver,
+because c-ares caches negative results.
 """
 
 from __future__ import annotations
@@ -22,36 +22,36 @@ from kvnode.net.addresses import Address, is_ip, parse_address
 
 DNS_PORT: Final = 53
 NAME_TIMEOUT_S: Final = 2.0
-"""For looking up a DNS server that is given by its name."""
+"""The timeout for resolving a DNS server that is given by name."""
 QUERY_TIMEOUT_S: Final = 1.0
 
 
 class NameResolver:
-    """Asks the given DNS servers, and another resolver when they do not know a name."""
+    """Queries the given DNS servers, and falls back to another resolver if they do not know a name."""
 
     def __init__(
         self,
         servers: tuple[str, ...],
         otherwise: Callable[[Address], Awaitable[list[Address]]],
     ) -> None:
-        """Take servers as ``host`` or ``host:port``, and the resolver to ask when they find nothing."""
+        """Each server is ``host`` or ``host:port``, and ``otherwise`` is the fallback resolver."""
         self._servers = servers
         self._otherwise = otherwise
 
     async def __call__(self, address: Address) -> list[Address]:
-        """Return the IPs of ``address.host``, each with the port; never empty.
+        """Return at least one IP address for ``address.host``, each with the address's port.
 
         Raises:
             PeerUnreachable: The name is unknown.
         """
         if is_ip(address.host):
             return [address]
-        found = await self._ask(address.host)
+        found = await self._query(address.host)
         if found:
             return [Address(ip, address.port) for ip in found]
         return await self._otherwise(address)
 
-    async def _ask(self, host: str) -> list[str]:
+    async def _query(self, host: str) -> list[str]:
         async with open_resolver(self._servers, timeout=QUERY_TIMEOUT_S, tries=2) as resolver:
             found = await asyncio.gather(
                 *(_known_ips(resolver, host, kind) for kind in ("A", "AAAA"))
@@ -66,16 +66,16 @@ async def _known_ips(resolver: aiodns.DNSResolver, host: str, kind: str) -> list
 
 
 async def query_ips(resolver: aiodns.DNSResolver, name: str, kind: str) -> dict[str, int]:
-    """Return the addresses of a name with their TTLs; ``kind`` is A or AAAA.
+    """Return the IP addresses of a name with their TTLs. ``kind`` is A or AAAA.
 
     Raises:
-        aiodns.error.DNSError: There are none, or the look-up failed.
+        aiodns.error.DNSError: There is no such record, or the lookup failed.
         ValueError: The name cannot be encoded.
     """
     result = await resolver.query_dns(name, kind)
     return {
         str(ipaddress.ip_address(record.data.addr)): record.ttl
-        for record in result.answer  # CNAMEs on the way are records too
+        for record in result.answer  # the response may also contain CNAME records
         if isinstance(record.data, pycares.ARecordData | pycares.AAAARecordData)
     }
 
@@ -84,7 +84,7 @@ async def query_ips(resolver: aiodns.DNSResolver, name: str, kind: str) -> dict[
 async def open_resolver(
     servers: Sequence[str], **options: Any
 ) -> AsyncIterator[aiodns.DNSResolver]:
-    """Open a resolver that asks ``servers``, ``host`` or ``host:port``; none: those of resolv.conf.
+    """Open a resolver for ``servers``, or for those of resolv.conf if none is given.
 
     Raises:
         PeerUnreachable: A server's name is unknown, or c-ares cannot start.
@@ -102,7 +102,7 @@ async def open_resolver(
 
 
 async def _ips(server: str) -> list[str]:
-    """Look up a server, anew each time: its address may change."""
+    """Resolve a DNS server's name. The result is not cached, because its address may change."""
     address = parse_address(server, DNS_PORT)
     if is_ip(address.host):
         return [str(address)]
@@ -111,7 +111,7 @@ async def _ips(server: str) -> list[str]:
             rows = await asyncio.get_running_loop().getaddrinfo(
                 address.host, address.port, type=socket.SOCK_DGRAM
             )
-    except (OSError, UnicodeError) as error:  # a time-out is an OSError, too
-        reason = f"the system does not know {address.host}: {str(error) or 'no answer in time'}"
+    except (OSError, UnicodeError) as error:  # TimeoutError is an OSError too
+        reason = f"the system does not know {address.host}: {str(error) or 'timed out'}"
         raise PeerUnreachable(f"--dns-servers: {reason}", took_effect="no") from error
     return list(dict.fromkeys(str(Address(str(row[4][0]), address.port)) for row in rows))

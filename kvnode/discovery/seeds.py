@@ -1,4 +1,4 @@
-"""Puts seeds, the addresses that discovery yields, in order. Pure."""
+"""Sorts seeds, the addresses that discovery returns."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from collections.abc import Iterable
 from kvnode.net.addresses import Address
 
 SEEDS_MAX = 256
-"""Bound on one answer; a Service with more pods is not one of kvnode."""
+"""The maximum number of seeds. A Service with more pods is not a kvnode cluster."""
 
 _DIGITS = re.compile(r"(\d+)")
 
 
 def natural_key(text: str) -> tuple[tuple[int, str], ...]:
-    """Sort key with numbers as numbers: ``kvnode-2`` before ``kvnode-10``."""
+    """Return a sort key that compares digits as numbers, so that ``kvnode-2`` precedes ``kvnode-10``."""
     return tuple(
         (int(part), "") if part.isdigit() and part.isascii() else (-1, part)
         for part in _DIGITS.split(text)
@@ -23,8 +23,8 @@ def natural_key(text: str) -> tuple[tuple[int, str], ...]:
 
 
 def in_order(seeds: Iterable[Address]) -> list[Address]:
-    """Sort by ordinal, drop repetitions, keep at most ``SEEDS_MAX``.
+    """Sort by ordinal, remove duplicates, and keep at most ``SEEDS_MAX``.
 
-    Name servers answer in random order; the same set of pods must always give the same list.
+    Name servers return records in random order, but the same pods must always give the same list.
     """
     return sorted(set(seeds), key=lambda seed: (natural_key(str(seed)), seed))[:SEEDS_MAX]

@@ -1,4 +1,4 @@
-"""Logs a warning, once in a while, for each address where nobody answers."""
+"""Logs a periodic warning for each join address that stays unreachable."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import structlog
 _LOG = structlog.get_logger("kvnode.discovery")
 
 PATIENCE_S: Final = 20.0
-"""Before the first warning: nodes that start together need some time."""
+"""The delay before the first warning, because nodes that start together need some time."""
 EVERY_S: Final = 600.0
 ADDRESSES_MAX: Final = 1024
 
@@ -22,18 +22,17 @@ class _Silent:
 
 
 class SilentAddresses:
-    """Addresses that did not answer. Call ``note`` after each attempt."""
+    """Tracks the addresses that did not respond. Call ``note`` after each attempt."""
 
     def __init__(self) -> None:
-        """Begin with none."""
         self._silent: dict[str, _Silent] = {}
 
     def note(self, address: str, problem: str, now: float) -> None:
-        """Note the outcome of an attempt; an empty ``problem`` means that somebody answered."""
+        """Record the outcome of an attempt. An empty ``problem`` means success."""
         if not problem:
             self._silent.pop(address, None)
             return
-        if len(self._silent) >= ADDRESSES_MAX:  # of pods that came and went
+        if len(self._silent) >= ADDRESSES_MAX:  # forget the addresses of deleted pods
             self._silent.clear()
         silent = self._silent.setdefault(address, _Silent(now, float("-inf")))
         if now - silent.since >= PATIENCE_S and now - silent.warned >= EVERY_S:

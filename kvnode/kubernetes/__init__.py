@@ -1,21 +1,21 @@
-"""Calls to the API server of Kubernetes: the size of a StatefulSet, a label on one pod, Services, Secrets.
+"""A small client of the Kubernetes API: a StatefulSet's size, a pod's labels, Services and Secrets.
 
-Vocabulary:
-
-- *scale*: a StatefulSet's name, ``spec.replicas`` and ``spec.ordinals.start`` (``kvnode.ports.Scale``).
-- *credentials*: the folder that Kubernetes mounts into a pod with a service account: token, CA, namespace.
+A *scale* is a StatefulSet's name, ``spec.replicas`` and ``spec.ordinals.start``
+(``kvnode.ports.Scale``). The *credentials* are the token, CA and namespace that Kubernetes mounts for a
+pod's service account.
 
 Invariants:
 
-- A node needs few rights: ``get`` on one StatefulSet, ``patch`` on pods for the leader's label, ``list`` on
-  Services and EndpointSlices if it copies them. Secrets are only read and made by a Job (``secrets``).
-- An uncertain answer is an error: a StatefulSet that is missing, that is being deleted, or that has no number
-  of replicas never counts as "zero replicas".
-- The token and the CA are read again for each call, since the kubelet replaces them while the pod runs.
-- Every call is bounded in time and size, follows no redirect, and sends the token over TLS only.
-- Every error tells an operator what to do.
+- A node needs few permissions: ``get`` on one StatefulSet, ``patch`` on pods for the leader label, and
+  ``list`` on Services and EndpointSlices for catalog sync. Only a Job reads and creates Secrets
+  (``secrets``).
+- An unclear response is an error. A StatefulSet that is missing, is being deleted or has no replica
+  count never counts as having zero replicas.
+- The token and the CA are reread for each request, because the kubelet rotates them.
+- Every request has a timeout and a size limit, follows no redirect, and sends the token only over TLS.
+- Every error tells the operator what to do.
 
-``kvnode.replica.membership.scaling`` decides what an answer means. Callers repeat failed calls themselves.
+``kvnode.replica.membership.scaling`` acts on the scale. Callers retry failed requests themselves.
 """
 
 from kvnode.kubernetes.api import ApiServer

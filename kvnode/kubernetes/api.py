@@ -1,4 +1,4 @@
-"""The client of the API server; every error comes with advice."""
+"""The client of the Kubernetes API server. Its errors include advice for the operator."""
 
 from __future__ import annotations
 
@@ -18,28 +18,28 @@ from kvnode.kubernetes import credentials
 from kvnode.ports import Done, Scale
 
 ANSWER_BYTES_MAX = 4 << 20
-"""An object in Kubernetes has at most about 1.5 MiB."""
+"""The response size limit. A Kubernetes object is at most about 1.5 MiB."""
 TIMEOUT_S = 5.0
-"""For one call in all."""
+"""The total timeout of one request."""
 PAGE = 100
-"""Objects of a list in one call. EndpointSlices of 100 pods each stay below ``ANSWER_BYTES_MAX``, too."""
+"""The page size of lists. A page of EndpointSlices with 100 pods each fits into ``ANSWER_BYTES_MAX``."""
 TEXT_MAX = 300
-"""Of what the API server says, shown in an error."""
+"""The number of characters of the API server's message that an error quotes."""
 
 
 class ApiServer:
-    """Makes calls for a node by its settings ``kubernetes_*``. Each takes at most ``timeout_s``."""
+    """Sends requests according to the ``kubernetes_*`` settings. Each takes at most ``timeout_s``."""
 
     def __init__(self, config: Config, *, timeout_s: float = TIMEOUT_S) -> None:
-        """Read and connect nothing yet."""
+        """Create the client. Credentials are read and connections are opened for each request."""
         self._config = config
         self._account = config.kubernetes_credentials
         self._timeout_s = timeout_s
         self._calls: set[asyncio.Task[None]] = set()
 
     def ask_scale(self, done: Done[Scale]) -> None:
-        """Call ``done`` with ``scale()``, in a later turn of the running loop."""
-        task = asyncio.get_running_loop().create_task(self._ask_scale(done), name="kubernetes")
+        """Read the scale in a task, and pass the result to ``done``."""
+        task = asyncio.get_running_loop().create_task(self._report_scale(done), name="kubernetes")
         self._calls.add(task)
         task.add_done_callback(self._calls.discard)
 
@@ -50,10 +50,10 @@ class ApiServer:
         await asyncio.gather(*self._calls, return_exceptions=True)
 
     def namespace(self) -> str:
-        """Return the namespace to ask in.
+        """Return the configured namespace, or else that of the service account.
 
         Raises:
-            ApiServerFailed: None is given, and the service account's cannot be read.
+            ApiServerFailed: No namespace is configured, and the service account's cannot be read.
         """
         return self._config.kubernetes_namespace or credentials.namespace(self._account)
 
@@ -67,15 +67,15 @@ class ApiServer:
         return _parse_scale(found, self._config.kubernetes_statefulset)
 
     async def find_scale(self) -> Scale | None:
-        """As ``scale``; None when there is no such StatefulSet."""
+        """Read the StatefulSet's scale, or return None if it does not exist."""
         found = await self.call("GET", self._statefulset(), may_be=HTTPStatus.NOT_FOUND)
         return None if found is None else _parse_scale(found, self._config.kubernetes_statefulset)
 
     async def label_pod(self, labels: Mapping[str, str]) -> None:
-        """Set labels of this node's pod; its other labels stay.
+        """Set labels on this node's pod, and keep its other labels.
 
         Raises:
-            ApiServerFailed: They were not set, or the outcome is unknown.
+            ApiServerFailed: The request failed, or its outcome is unknown.
         """
         path = f"/api/v1/namespaces/{self.namespace()}/pods/{self._config.node_name}"
         await self.call("PATCH", path, {"metadata": {"labels": dict(labels)}})
@@ -92,7 +92,7 @@ class ApiServer:
             page = await self.call("GET", path, query=query)
             items = page.get("items")
             if not isinstance(items, list):
-                raise ApiServerFailed(f"GET {path}: the API server's answer is no list")
+                raise ApiServerFailed(f"GET {path}: the API server's response is not a list")
             found += items
             following = (page.get("metadata") or {}).get("continue")
             if not following:
@@ -103,7 +103,7 @@ class ApiServer:
         name = self._config.kubernetes_statefulset
         return f"/apis/apps/v1/namespaces/{self.namespace()}/statefulsets/{name}"
 
-    async def _ask_scale(self, done: Done[Scale]) -> None:
+    async def _report_scale(self, done: Done[Scale]) -> None:
         try:
             found = await self.scale()
         except asyncio.CancelledError:
@@ -123,17 +123,17 @@ class ApiServer:
         query: Mapping[str, str] | None = None,
         may_be: int = HTTPStatus.OK,
     ) -> Any:
-        """Make a call and return the object that is the answer.
+        """Send a request and return the decoded response.
 
         Args:
             method: The HTTP method.
-            path: Begins with ``/api`` or ``/apis``.
-            document: Sent as JSON; with PATCH it is a merge patch.
-            query: Parameters.
-            may_be: Another status that is no error; the result is None then.
+            path: A path that starts with ``/api`` or ``/apis``.
+            document: The JSON body. With PATCH, it is a merge patch.
+            query: The query parameters.
+            may_be: An expected error status, for which the result is None.
 
         Raises:
-            ApiServerFailed: The call was refused, or its outcome is unknown.
+            ApiServerFailed: The request was rejected, or its outcome is unknown.
         """
         server = URL(self._config.kubernetes_api or credentials.default_api(os.environ))
         url = server.with_path(path).with_query(query)
@@ -153,12 +153,12 @@ class ApiServer:
                 aiohttp.ClientSession(connector=connector, timeout=timeout) as session,
                 session.request(
                     method, url, data=body, headers=headers, allow_redirects=False
-                ) as answer,
+                ) as response,
             ):
-                content = await _read(answer)
-                if answer.status == may_be != HTTPStatus.OK:
+                content = await _read(response)
+                if response.status == may_be != HTTPStatus.OK:
                     return None
-                return _judge(answer.status, content, f"{method} {path}", self._config)
+                return _parse_response(response.status, content, f"{method} {path}", self._config)
         except aiohttp.ClientConnectorCertificateError as error:
             raise ApiServerFailed(
                 f"{url.origin()} is not the API server that {self._account}/ca.crt vouches for: "
@@ -166,7 +166,7 @@ class ApiServer:
             ) from error
         except TimeoutError as error:
             raise ApiServerFailed(
-                f"the API server at {url.origin()} did not answer within {self._timeout_s:g} s: "
+                f"the API server at {url.origin()} did not respond within {self._timeout_s:g} s: "
                 "check that a NetworkPolicy lets this pod reach it"
             ) from error
         except (aiohttp.ClientError, OSError, ValueError) as error:
@@ -176,25 +176,25 @@ class ApiServer:
             ) from error
 
 
-async def _read(answer: aiohttp.ClientResponse) -> bytes:
+async def _read(response: aiohttp.ClientResponse) -> bytes:
     content = bytearray()
-    async for chunk in answer.content.iter_chunked(64 << 10):
+    async for chunk in response.content.iter_chunked(64 << 10):
         content += chunk
         if len(content) > ANSWER_BYTES_MAX:
-            raise ApiServerFailed(f"{answer.url} answers more than {ANSWER_BYTES_MAX} bytes")
+            raise ApiServerFailed(f"{response.url} returned more than {ANSWER_BYTES_MAX} bytes")
     return bytes(content)
 
 
-def _judge(status: int, content: bytes, what: str, config: Config) -> Any:
-    """Return the object of an answer, or raise an error with advice."""
+def _parse_response(status: int, content: bytes, what: str, config: Config) -> Any:
+    """Decode a successful response, or raise an error with advice."""
     try:
         found = json.loads(content)
     except (ValueError, RecursionError):
         found = None
     if status in (HTTPStatus.OK, HTTPStatus.CREATED) and isinstance(found, dict):
         return found
-    said = found.get("message") if isinstance(found, dict) else None
-    text = _shorten(said if isinstance(said, str) and said else f"status {status}")
+    message = found.get("message") if isinstance(found, dict) else None
+    text = _shorten(message if isinstance(message, str) and message else f"status {status}")
     raise ApiServerFailed(f"{what}: {text}: {_advice(status, what, config)}")
 
 
@@ -223,16 +223,18 @@ def _advice(status: int, what: str, config: Config) -> str:
         case HTTPStatus.NOT_FOUND:
             return "check kubernetes_statefulset and kubernetes_namespace"
         case _:
-            return "it is asked again"
+            return "the request will be retried"
 
 
 def _parse_scale(found: Any, name: str) -> Scale:
     """Read the number of replicas and the first ordinal; anything unexpected is an error."""
     metadata, spec = found.get("metadata"), found.get("spec")
     if found.get("kind") != "StatefulSet" or not isinstance(metadata, dict):
-        raise ApiServerFailed("the API server's answer is no StatefulSet: check kubernetes_api")
+        raise ApiServerFailed(
+            "the API server's response is not a StatefulSet: check kubernetes_api"
+        )
     if metadata.get("name") != name or not isinstance(spec, dict):
-        raise ApiServerFailed(f"the API server's answer is not the StatefulSet {name}")
+        raise ApiServerFailed(f"the API server's response is not the StatefulSet {name}")
     if metadata.get("deletionTimestamp"):
         raise ApiServerFailed(f"the StatefulSet {name} is being deleted: its members stay members")
     ordinals = spec.get("ordinals")
@@ -240,7 +242,7 @@ def _parse_scale(found: Any, name: str) -> Scale:
     first = ordinals.get("start", 0) if isinstance(ordinals, dict) else 0
     for number in (replicas, first):
         if type(number) is not int or not 0 <= number <= 2**31:
-            raise ApiServerFailed(f"the StatefulSet {name} does not say how large it is to be")
+            raise ApiServerFailed(f"the StatefulSet {name} has no valid replica count")
     assert isinstance(replicas, int)
     assert isinstance(first, int)
     return Scale(name, replicas, first)

@@ -1,4 +1,4 @@
-"""The credentials of the pod's service account, read again for each call."""
+"""Reads the credentials of the pod's service account. They are reread for each request."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _NOT_MOUNTED = (
 
 
 def default_api(environ: Mapping[str, str]) -> str:
-    """Return the API server's address from the variables of the pod, by default its name in the cluster."""
+    """Return the API server's URL from the pod's environment, or else its in-cluster name."""
     host, port = (
         environ.get("KUBERNETES_SERVICE_HOST", ""),
         environ.get("KUBERNETES_SERVICE_PORT", ""),
@@ -38,7 +38,7 @@ def namespace(folder: str) -> str:
 
 
 def token(folder: str) -> str:
-    """Return the present token.
+    """Return the current token.
 
     Raises:
         ApiServerFailed: It cannot be read.

@@ -1,7 +1,7 @@
-"""Makes the Secrets of a cluster once: a CA with the pods' certificate, the secret that peers share, tokens.
+"""Creates a cluster's Secrets: a CA with the pods' certificate, the peer secret and ACL tokens.
 
-A Job runs this, never a node. A Secret that exists is never replaced; a certificate that is about to expire
-is renewed under the same CA.
+A Job runs this code; nodes never do. An existing Secret is never replaced, but a certificate that is
+about to expire is renewed under the same CA.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvnode.tls import authority
 
 _TRIES = 3
 _LABELS = {"app.kubernetes.io/managed-by": "kvnode"}
-"""Not Helm's: neither an upgrade nor ``helm uninstall`` touches them."""
+"""Helm does not manage these Secrets, so neither an upgrade nor ``helm uninstall`` changes them."""
 
 
 class CertificateRequest(NamedTuple):
@@ -31,14 +31,15 @@ class CertificateRequest(NamedTuple):
     hosts: Sequence[str]
     """DNS names and addresses of the certificate."""
     days: int
-    """How long it is valid. It is renewed when less than a third of that is left, or a name is missing."""
+    """The validity in days. The certificate is renewed when less than a third is left, or if it lacks a
+    host.
+    """
 
 
 class Secrets:
-    """The Secrets of one namespace. Every method returns a sentence that says what it did."""
+    """Manages the Secrets of one namespace. Each method returns a message that describes its outcome."""
 
     def __init__(self, api: ApiServer) -> None:
-        """Make no call yet."""
         self._api = api
 
     async def ensure_peer_secret(self, name: str, key: str, *, is_optional: bool = False) -> str:
@@ -57,40 +58,40 @@ class Secrets:
         if not found:
             return f"Secret {name}: made"
         if not found.get(key):
-            raise ApiServerFailed(f"Secret {name} is there and has no {key}: name another one")
+            raise ApiServerFailed(f"Secret {name} exists but has no {key}: choose another name")
         return f"Secret {name}: kept"
 
     async def ensure_tokens(self, name: str, keys: Sequence[str]) -> str:
-        """Make a Secret with an access token under each key; add those that are missing.
+        """Create a Secret with an ACL token under each key, or add the missing ones.
 
         Raises:
-            ApiServerFailed: The outcome may be unknown. Repeat it.
+            ApiServerFailed: The outcome may be unknown. The call is safe to retry.
         """
         made = {key: str(uuid.uuid4()).encode() for key in keys}
         if await self._ensure(name, "Opaque", made) is None:
             return f"Secret {name}: made"
         for _ in range(_TRIES):
-            found, version = await self._look(name)
+            found, version = await self._read_versioned(name)
             if found is None:
                 break
             missing = {key: token for key, token in made.items() if not found.get(key)}
             if not missing:
                 return f"Secret {name}: kept"
-            # Of two Jobs at a time the second one gets 409, and keeps what the first one added.
+            # If two Jobs run concurrently, the second gets 409 and keeps the first one's tokens.
             patch = {"metadata": {"resourceVersion": version}, "data": _encoded(missing)}
             if await self._api.call("PATCH", self._path(name), patch, may_be=409) is not None:
                 return f"Secret {name}: kept, with {', '.join(missing)} added"
-        raise ApiServerFailed(f"Secret {name} is changed or deleted by others meanwhile")
+        raise ApiServerFailed(f"Secret {name} is being changed or deleted by another client")
 
     async def ensure_certificate(self, request: CertificateRequest) -> str:
-        """Make a CA and a certificate, or renew the certificate when it is due.
+        """Create a CA and a certificate, or renew the certificate if it is due.
 
         Raises:
-            ApiServerFailed: Also when a certificate is due and its CA is missing.
+            ApiServerFailed: A request failed, or the certificate is due and its CA is missing.
         """
         found = await self._read(request.secret)
         if found is not None and not (why := _why_renew(found, request)):
-            return f"Secret {request.secret}: kept, good until {_end(found):%Y-%m-%d}"
+            return f"Secret {request.secret}: kept, good until {_expiry(found):%Y-%m-%d}"
         ca = await self._ensure_ca(request, first=found is None)
         pair = authority.make_certificate(ca, "kvnode", request.hosts, days=request.days)
         data = {"tls.crt": pair.cert, "tls.key": pair.key, "ca.crt": ca.cert}
@@ -114,14 +115,14 @@ class Secrets:
             return authority.Pair(found["tls.crt"], found["tls.key"])
         except KeyError:
             raise ApiServerFailed(
-                f"Secret {request.ca_secret} has no tls.crt and tls.key, so that no certificate can be made: "
-                f"bring it back, or delete {request.secret} too and restart all pods together"
+                f"Secret {request.ca_secret} has no tls.crt and tls.key, so no certificate can be issued: "
+                f"restore it, or delete {request.secret} too and restart all pods together"
             ) from None
 
     async def _ensure(
         self, name: str, kind: str, data: Mapping[str, bytes]
     ) -> dict[str, bytes] | None:
-        """Make a Secret; return its data instead if it exists already."""
+        """Create a Secret and return None. If it already exists, return its data instead."""
         document = {
             "apiVersion": "v1",
             "kind": "Secret",
@@ -133,17 +134,17 @@ class Secrets:
             found = await self._read(name)
             if found is not None:
                 return found
-            # Of two Jobs at a time the second one gets 409, and reads what the first one made.
+            # If two Jobs run concurrently, the second gets 409 and reads the first one's Secret.
             made = await self._api.call("POST", self._path(""), document, may_be=409)
             if made is not None:
                 return None
-        raise ApiServerFailed(f"Secret {name} comes and goes")
+        raise ApiServerFailed(f"Secret {name} is being created and deleted by another client")
 
     async def _read(self, name: str) -> dict[str, bytes] | None:
-        return (await self._look(name))[0]
+        return (await self._read_versioned(name))[0]
 
-    async def _look(self, name: str) -> tuple[dict[str, bytes] | None, str]:
-        """Return a Secret's data and version; None: there is no such Secret."""
+    async def _read_versioned(self, name: str) -> tuple[dict[str, bytes] | None, str]:
+        """Return a Secret's data and resource version. The data is None if the Secret does not exist."""
         found = await self._api.call("GET", self._path(name), may_be=404)
         if found is None:
             return None, ""
@@ -164,17 +165,17 @@ def _encoded(data: Mapping[str, bytes]) -> dict[str, str]:
     return {key: base64.b64encode(value).decode() for key, value in data.items()}
 
 
-def _end(found: Mapping[str, bytes]) -> datetime.datetime:
+def _expiry(found: Mapping[str, bytes]) -> datetime.datetime:
     return authority.expiry(found["tls.crt"])
 
 
 def _why_renew(found: Mapping[str, bytes], request: CertificateRequest) -> str:
-    """Say why a certificate must be renewed; empty: it need not be."""
+    """Return the reason for renewing a certificate, or an empty string if it is not due."""
     try:
-        left = _end(found) - datetime.datetime.now(datetime.UTC)
+        left = _expiry(found) - datetime.datetime.now(datetime.UTC)
         missing = set(request.hosts) - set(authority.hosts(found["tls.crt"]))
     except (KeyError, ValueError):
-        return "there is none that can be read"
+        return "the old one is missing or unreadable"
     if left < datetime.timedelta(days=request.days) / 3:
-        return f"the old one ends in {left.days} days"
+        return f"the old one expires in {left.days} days"
     return f"the old one is not for {min(missing)}" if missing else ""

@@ -1,9 +1,7 @@
-"""Kubernetes Services as instances for the registry: with the annotations and names of Consul's catalog sync.
+"""Converts Kubernetes Services to catalog instances, with the annotations of Consul's catalog sync.
 
-Which addresses an instance has depends on the Service:
-
-- those of its load balancer, or its external IPs, with the Service's port;
-- without these, the pods that are ready, with their own port.
+A Service with a load balancer or external IPs yields those addresses, with the Service's port. Any
+other Service yields its ready pods, with their own ports.
 """
 
 from __future__ import annotations
@@ -16,33 +14,35 @@ from kvnode.net.addresses import PORT_MAX
 from kvnode.store.encoding.catalog import Service
 
 NODE: Final = "k8s-sync"
-"""The catalog node that all of them belong to."""
+"""The catalog node that owns all synced instances."""
 SOURCE: Final = ("external-source", "kubernetes")
 NAMESPACE: Final = "external-k8s-ns"
 SERVICE_LABEL: Final = "kubernetes.io/service-name"
-"""On an EndpointSlice."""
+"""The label that links an EndpointSlice to its Service."""
 
 _PREFIX: Final = "consul.hashicorp.com/service-"
 _META: Final = _PREFIX + "meta-"
-_YES: Final = frozenset({"1", "t", "true"})
+_TRUE: Final = frozenset({"1", "t", "true"})
 
 Object = Mapping[str, Any]
 
 
 class _Port(NamedTuple):
     name: str
-    """As in the Service and its EndpointSlices; empty: the only one."""
+    """The name in the Service and its EndpointSlices. A Service's only port may be unnamed."""
     number: int
-    """The Service's own."""
+    """The port number of the Service."""
     fixed: bool = False
-    """Given by the annotation as a number that is no port of the Service: right for every address."""
+    """Whether the annotation gave a number that the Service does not list. It then applies to all
+    addresses.
+    """
 
 
 def instances(services: Iterable[Object], slices: Iterable[Object]) -> dict[str, Service]:
-    """Return what the registry should hold, by service id.
+    """Return the instances that the catalog should contain, by service ID.
 
     Args:
-        services: All Services of a namespace; those without ``service-sync: "true"`` are left out.
+        services: All Services of a namespace. Those without ``service-sync: "true"`` are skipped.
         slices: All EndpointSlices of that namespace.
     """
     endpoints: dict[str, list[Object]] = {}
@@ -52,7 +52,7 @@ def instances(services: Iterable[Object], slices: Iterable[Object]) -> dict[str,
     found: dict[str, Service] = {}
     for service in services:
         annotations = service["metadata"].get("annotations") or {}
-        if annotations.get(_PREFIX + "sync", "").lower() in _YES:
+        if annotations.get(_PREFIX + "sync", "").lower() in _TRUE:
             slices_of_it = endpoints.get(service["metadata"]["name"], [])
             found |= {one.service_id: one for one in _instances(service, annotations, slices_of_it)}
     return found
@@ -71,14 +71,14 @@ def _instances(
     for key, value in annotations.items():
         if key.startswith(_META) and key != _META:
             meta[key.removeprefix(_META)] = value
-    # Last: by these the copies are known again.
+    # These keys identify synced instances, so annotations must not override them.
     meta |= {SOURCE[0]: SOURCE[1], NAMESPACE: metadata["namespace"]}
     wanted = _port(spec, annotations.get(_PREFIX + "port", "").strip())
     for address, port in dict.fromkeys(_addresses(service, wanted, slices)):
         digest = hashlib.sha256(f"{metadata['name']} {address} {port}".encode()).hexdigest()
         yield Service(
             NODE,
-            # The registry takes ids that differ only in case for the same.
+            # The catalog compares IDs without regard to case.
             f"{name}-{digest[:12]}".lower(),
             name,
             tuple(dict.fromkeys(["k8s", *filter(None, tags)])),
@@ -114,6 +114,6 @@ def _addresses(service: Object, wanted: _Port, slices: list[Object]) -> Iterator
         ports = {port.get("name") or "": port.get("port") for port in each.get("ports") or ()}
         number = wanted.number if wanted.fixed else ports.get(wanted.name)
         for endpoint in each.get("endpoints") or ():
-            # Not said is ready, by the API's definition.
+            # The API defines a missing condition as ready.
             if (endpoint.get("conditions") or {}).get("ready") is not False:
                 yield from ((address, number or 0) for address in endpoint.get("addresses") or ())

@@ -314,7 +314,7 @@ async def test_the_name_in_the_certificate_is_the_one_that_was_asked_for(
 async def test_many_checks_are_read_in_several_turns_and_not_again_at_once(
     replica: FakeReplica, runner: CheckRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health_checks, "READ_AT_ONCE", 10)
+    monkeypatch.setattr(health_checks, "PAGE_SIZE", 10)
     one = check("tcp", "127.0.0.1:1")  # it is never performed
     checks = tuple([one._replace(check_id=f"c{number}") for number in range(100)])
     replica.store.apply_batch([(10, Register("kvnode-0", checks=checks))])
