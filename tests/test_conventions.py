@@ -100,16 +100,20 @@ def test_the_tests_mirror_the_package() -> None:
     assert missing == []
 
 
-def test_links_between_documents_lead_somewhere() -> None:
-    links = [
-        (path, target)
-        for path in FILES
-        if path.suffix == ".md"
-        for target in re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", path.read_text())
-        if "://" not in target
-    ]
-    broken = [f"{name(path)}: {to}" for path, to in links if not (path.parent / to).exists()]
-    assert broken == []
+def anchors(page: Path) -> set[str]:
+    """The anchors that GitHub generates for the headings of a page."""
+    headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
+def test_links_and_anchors_in_documents_exist() -> None:
+    broken = []
+    for path in (path for path in FILES if path.suffix == ".md"):
+        for target, anchor in re.findall(r"\]\(([^)#\s]*)(?:#([^)]*))?\)", path.read_text()):
+            page = path.parent / target if target else path
+            if "://" not in target and (not page.exists() or (anchor and anchor not in anchors(page))):
+                broken.append(f"{name(path)}: {target}#{anchor}")
+    assert not broken, "\n".join(broken)
 
 
 def test_files_and_names_in_documents_exist() -> None:

@@ -30,7 +30,7 @@ or HCL file named by `--config-file`. Flags win over variables, variables over f
   or UTF-16.
 - Consul's flags and members that mean something here are in the last column. The others are logged as
   `flag_ignored` or `member_ignored`. A key that protects something takes effect or stops the start: see
-  [acls.md](../operations/acls.md#consuls-security-settings). Lists of several files are joined, as Consul
+  [security.md](../operations/security.md#consuls-security-settings). Lists of several files are joined, as Consul
   does.
 - The variables of Consul's image are read too: `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and
   `CONSUL_CLIENT_INTERFACE`. For an address may stand `{{ GetPrivateIP }}`, `{{ GetPublicIP }}` or

@@ -318,7 +318,7 @@ async def test_many_checks_are_read_in_several_turns_and_not_again_at_once(
     one = check("tcp", "127.0.0.1:1")  # it is never performed
     checks = tuple([one._replace(check_id=f"c{number}") for number in range(100)])
     replica.store.apply_batch([(10, Register("kvnode-0", checks=checks))])
-    learning, turns = asyncio.create_task(runner._learn(0.0)), 0
+    learning, turns = asyncio.create_task(runner._refresh(0.0)), 0
     while not learning.done():
         await asyncio.sleep(0)
         turns += 1
@@ -326,5 +326,5 @@ async def test_many_checks_are_read_in_several_turns_and_not_again_at_once(
             replica.store.apply_batch([(11, Deregister("kvnode-0", check_id="c0"))])
     assert turns >= 10
     for now, followed in ((9 * health_checks.REST_S, 100), (11 * health_checks.REST_S, 99)):
-        await runner._learn(now)
-        assert len(runner._followed) == followed
+        await runner._refresh(now)
+        assert len(runner._scheduled) == followed

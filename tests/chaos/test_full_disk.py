@@ -164,7 +164,7 @@ async def test_a_follower_with_no_space_at_all_costs_nothing_but_itself(tmp_path
             assert victim.process.returncode == 1
             last = victim.events("node_must_stop")[-1]
             assert last["reason"] == "DiskFull", last
-            assert "make room" in last["advice"]
+            assert "free space" in last["advice"]
         victim.volume.relieve()
         if not victim.is_running:
             victim.start()

@@ -131,7 +131,7 @@ async def test_a_first_boot_while_dns_is_silent_empty_and_partial(tmp_path: Path
         assert events(made[0], "discovery_found_nobody")
         assert (await made.says(made[0], "/health/live"))[0] == 200
         made.publish([])
-        await made.until_says(made[0], "nobody is listed yet")
+        await made.until_says(made[0], "no node is listed yet")
         made.publish(NAMES[:2])
         await made.until_says(made[0], "found 2 of 3 expected nodes")
         assert not [

@@ -89,7 +89,7 @@ def test_another_users_directory(tmp_path: Path) -> None:
     opened(made.data)
     said = ends(made)
     assert f"this process (user {USER}" in said["error"]
-    assert f"let user {USER} and group {USER} read and write" in said["advice"]
+    assert f"give user {USER} and group {USER} read and write" in said["advice"]
     assert "fsGroup" in said["advice"]
 
 
@@ -140,4 +140,4 @@ def test_a_volume_without_space(tmp_path: Path) -> None:
     made.wrapper = [str(tool("unshare")), "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh"]
     said = ends(made)
     assert "KiB free" in said["error"]
-    assert "give it a larger one" in said["advice"]
+    assert "or grow it" in said["advice"]

@@ -185,7 +185,7 @@ async def test_a_name_server_may_be_named(server, settings):
 
 def test_every_code_has_words():
     assert "yet" in code_text(4)
-    assert code_text(999) == "look-up failed with code 999"
+    assert code_text(999) == "lookup failed with code 999"
 
 
 @pytest.mark.skipif(DNSMASQ is None, reason="dnsmasq is not installed")

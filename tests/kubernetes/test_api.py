@@ -91,11 +91,11 @@ async def test_the_token_and_the_ca_are_read_again_for_each_call(
 @pytest.mark.parametrize(
     ("spec", "said"),
     [
-        ({"replicas": None}, "does not say how large"),
-        ({"replicas": -1}, "does not say how large"),
-        ({"replicas": True}, "does not say how large"),
-        ({"replicas": "3"}, "does not say how large"),
-        ({"replicas": 3, "ordinals": {"start": "x"}}, "does not say how large"),
+        ({"replicas": None}, "has no valid replica count"),
+        ({"replicas": -1}, "has no valid replica count"),
+        ({"replicas": True}, "has no valid replica count"),
+        ({"replicas": "3"}, "has no valid replica count"),
+        ({"replicas": 3, "ordinals": {"start": "x"}}, "has no valid replica count"),
     ],
 )
 async def test_what_is_no_number_is_never_taken_for_one(
@@ -137,14 +137,14 @@ async def test_missing_rights_name_the_role_to_give(server: api_server.ApiServer
 @pytest.mark.parametrize("status", [429, 500, 503, 302])
 async def test_an_ill_api_server_is_no_answer(server: api_server.ApiServer, status: int) -> None:
     server.fault = status
-    assert "it is asked again" in await failure(settings_for(server, GET))
+    assert "will be retried" in await failure(settings_for(server, GET))
 
 
 async def test_a_slow_api_server_is_given_up(server: api_server.ApiServer) -> None:
     settings = settings_for(server, GET)
     server.delay_s = 0.5
     said = await failure(settings, 0.1)
-    assert "did not answer within 0.1 s" in said
+    assert "did not respond within 0.1 s" in said
     assert "NetworkPolicy" in said
 
 
@@ -222,7 +222,7 @@ async def test_an_open_port_that_says_nothing_is_given_up() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         settings = Config(kubernetes_api=url, kubernetes_statefulset="s", kubernetes_namespace="x")
-        assert "did not answer" in await failure(settings, 0.1)
+        assert "did not respond" in await failure(settings, 0.1)
 
 
 async def test_the_own_pod_is_labelled_and_keeps_its_other_labels(

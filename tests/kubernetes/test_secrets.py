@@ -133,7 +133,7 @@ async def test_a_certificate_is_made_that_peers_accept(
 @pytest.mark.parametrize(
     ("was", "why"),
     [
-        (REQUEST._replace(days=20), "ends in 1"),
+        (REQUEST._replace(days=20), "expires in 1"),
         (REQUEST._replace(hosts=HOSTS[:1]), "not for *.kv-headless"),
     ],
 )
@@ -158,7 +158,7 @@ async def test_without_its_ca_a_certificate_is_not_renewed(server: api_server.Ap
     await job.ensure_certificate(REQUEST._replace(days=20))
     before = server.secret("kv-tls")
     del server.objects["secrets", "kv-tls-ca"]
-    with pytest.raises(ApiServerFailed, match="bring it back"):
+    with pytest.raises(ApiServerFailed, match="restore it"):
         await job.ensure_certificate(REQUEST)
     assert server.secret("kv-tls") == before
     assert ("secrets", "kv-tls-ca") not in server.objects
@@ -174,7 +174,7 @@ async def test_missing_rights_and_strange_secrets_are_said(server: api_server.Ap
     server.objects["secrets", "kv-tls"] = {
         "data": {"tls.crt": base64.b64encode(b"none").decode(), "ca.crt": "", "tls.key": ""}
     }
-    with pytest.raises(ApiServerFailed, match="bring it back"):
+    with pytest.raises(ApiServerFailed, match="restore it"):
         await secrets(server).ensure_certificate(REQUEST)
 
 

@@ -190,7 +190,7 @@ async def test_many_copies_are_compared_in_several_turns(monkeypatch: pytest.Mon
     replica, counted = FakeReplica(), Counted()
     api: Any = Lists(*[service(f"s{number}", externalIPs=["192.0.2.1"]) for number in range(ROWS)])
     copies = KubernetesServices(api, replica)
-    await copies._copy()
+    await copies._sync()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
     await measure(counted, copies._copy)
