@@ -193,6 +193,6 @@ async def test_many_copies_are_compared_in_several_turns(monkeypatch: pytest.Mon
     await copies._sync()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
-    await measure(counted, copies._copy)
+    await measure(counted, copies._sync)
     assert counted.most <= ROWS_MAX < counted.all
     assert len(replica.commands) == ROWS
