@@ -111,7 +111,9 @@ def test_links_and_anchors_in_documents_exist() -> None:
     for path in (path for path in FILES if path.suffix == ".md"):
         for target, anchor in re.findall(r"\]\(([^)#\s]*)(?:#([^)]*))?\)", path.read_text()):
             page = path.parent / target if target else path
-            if "://" not in target and (not page.exists() or (anchor and anchor not in anchors(page))):
+            if "://" not in target and (
+                not page.exists() or (anchor and anchor not in anchors(page))
+            ):
                 broken.append(f"{name(path)}: {target}#{anchor}")
     assert not broken, "\n".join(broken)
 

@@ -149,11 +149,12 @@ class ConfiguredServices:
         self._invalid.clear()
         for definition in sorted(self._definitions, key=lambda one: one.kind != "service"):
             try:
-                body = json.dumps(definition.body).encode()
                 if definition.kind == "service":
-                    command = bodies.agent_service(body, self._node, replace_checks=False)
+                    command = bodies.service_registration(
+                        definition.body, self._node, replace_checks=False
+                    )
                 else:
-                    command = bodies.agent_check(body, self._node)
+                    command = bodies.check_registration(definition.body, self._node)
                 check_command(command)
             except (Refusal, BadRequest, TypeError, ValueError) as error:
                 no_scripts = "script checks are not implemented"

@@ -68,14 +68,21 @@ def _decoding() -> Iterator[None]:
 
 
 def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
-    """Read ``PUT /v1/agent/service/register``.
+    """Parse the body of ``PUT /v1/agent/service/register``; see ``service_registration``."""
+    with _decoding():
+        document = load(body)
+    return service_registration(document, node, replace_checks=replace_checks)
+
+
+def service_registration(document: Any, node: str, *, replace_checks: bool) -> Register:
+    """Build the command for a decoded service definition from a request or a configuration file.
 
     Raises:
-        Refusal: It cannot be registered.
+        Refusal: The definition is invalid.
     """
     fields = FieldChecker()
     with _decoding():
-        members = _members(fields, load(body), known.SERVICE)
+        members = _members(fields, document, known.SERVICE)
         name = members.text("Name")
         service = _service(fields, members, node, members.text("ID") or name, name)
         raw = [members.get("Check"), *(members.typed("Checks", list, "[]structs.Checks") or ())]
@@ -107,10 +114,21 @@ def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
 
 
 def agent_check(body: bytes, node: str) -> Register:
-    """Read ``PUT /v1/agent/check/register``; errors as ``agent_service``."""
+    """Parse the body of ``PUT /v1/agent/check/register``; see ``check_registration``."""
+    with _decoding():
+        document = load(body)
+    return check_registration(document, node)
+
+
+def check_registration(document: Any, node: str) -> Register:
+    """Build the command for a decoded check definition from a request or a configuration file.
+
+    Raises:
+        Refusal: The definition is invalid.
+    """
     fields = FieldChecker()
     with _decoding():
-        members = _members(fields, load(body), known.CHECK)
+        members = _members(fields, document, known.CHECK)
         definition = _definition(members)
         name, status = members.text("Name"), members.text("Status")
         service_id = members.text("ServiceID")

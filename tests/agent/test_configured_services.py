@@ -138,3 +138,17 @@ async def test_what_cannot_be_registered_is_named(
     async with background(services.run(), "services"):
         await until(lambda: found(replica)[1] == CHECKS)
         await until(lambda: "lost" in capsys.readouterr().out)
+
+
+@pytest.mark.parametrize(
+    "field", ["port = 2026-01-01", "tags = [2026-01-01]", "port = 1e400", f"port = {10**400}"]
+)
+async def test_definition_with_a_value_that_json_lacks_is_skipped(replica, tmp_path, field):
+    file = tmp_path / "services.toml"
+    file.write_text(f'[[services]]\nname = "bad"\n{field}\n[[services]]\nname = "good"\n')
+    definitions = load(["--dev", f"--config-file={file}"], {}).definitions
+    services = ConfiguredServices(replica, NODE, str(tmp_path), definitions)
+    async with background(services.run(), "configured services"), asyncio.timeout(10):
+        while not found(replica)[0] - {"consul"}:  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+    assert found(replica)[0] - {"consul"} == {"good"}

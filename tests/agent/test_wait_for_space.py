@@ -19,7 +19,9 @@ def free(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     looks = [0]
     monkeypatch.setattr(wait_for_space, "INTERVAL_S", 0.001)
     monkeypatch.setattr(
-        wait_for_space, "_free_and_reserve", lambda _: (looks.pop(0) if looks[1:] else looks[0], RESERVE)
+        wait_for_space,
+        "_free_and_reserve",
+        lambda _: (looks.pop(0) if looks[1:] else looks[0], RESERVE),
     )
     monkeypatch.delenv("_KVNODE_WAITS_FOR_ROOM", raising=False)
     return looks
