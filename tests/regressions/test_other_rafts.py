@@ -19,20 +19,20 @@ The deep tests of each law stand beside the code, as listed; a test below makes 
     tests/raft/test_paper.py::test_3_8_a_vote_survives_a_restart
     tests/raft/test_election.py::test_one_vote_per_term_and_the_same_again
     tests/disk/test_hard_state.py::test_a_term_never_falls_and_a_vote_is_never_changed
-    tests/replica/test_replica.py::test_a_vote_leaves_after_it_is_on_disk
+    tests/replica/test_replica.py::test_vote_is_sent_only_after_it_is_durable
 - an old leader with a longer log breaks the new one, or stays apart (raftos)
     tests/raft/test_paper.py::test_5_3_figure_7_each_follower_is_brought_into_line
     tests/raft/scripts/leader_rolled_back.txt
 - a write's future is resolved by another entry of its index, or never (raftos, PySyncObj)
-    tests/replica/requests/test_pending.py::test_a_write_whose_index_a_later_write_takes_is_answered
-    tests/replica/requests/test_pending.py::test_a_write_whose_place_was_committed_to_another_entry_certainly_failed
-    tests/replica/requests/test_pending.py::test_the_end_answers_everything_wherever_it_is
+    tests/replica/requests/test_pending.py::test_write_whose_index_is_reused_has_an_unknown_outcome
+    tests/replica/requests/test_pending.py::test_write_has_no_effect_if_another_entry_commits_at_its_index
+    tests/replica/requests/test_pending.py::test_shutdown_fails_requests_in_every_stage
 - half of an even number counts as a majority (raftos)
     tests/raft/test_quorum.py::test_a_majority_is_more_than_half
     tests/raft/test_quorum.py::test_commit_table
 - a value too large for the wire hangs every later write (raftos)
     tests/conformance/test_bad_input.py::test_a_600_kib_value_is_413_on_both_routes
-    tests/replica/requests/test_forwarding.py::test_one_write_that_cannot_be_taken_is_refused_alone_and_certainly
+    tests/replica/requests/test_forwarding.py::test_invalid_write_is_rejected_without_affecting_its_batch
 - a leader that is cut off goes on answering reads (PySyncObj)
     tests/raft/test_read_index.py::test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it
     tests/raft/test_paper.py::test_6_2_a_leader_without_a_quorum_steps_down
