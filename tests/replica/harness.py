@@ -1,8 +1,8 @@
-"""Nodes in one process: the real driver on virtual time, with parts that do what a test tells them.
+"""An in-process cluster: real replicas on virtual time, with fake disks that a test controls.
 
-A ``Machine`` keeps what a disk would keep (hard state, log, identity, engine, received snapshot) and can
-be started, killed and started again. Its journal and its worker may be held: then completions wait until
-they are released, one by one or all.
+A ``Machine`` holds a node's durable state (hard state, log, identity, engine, received snapshot), and
+can be started, killed and restarted. Its journal and worker can be held, so that their callbacks wait
+until the test releases them, individually or all together.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ patches_classes = pytest.mark.skipif(
 )
 
 
-class Died(BaseException):  # not an error: a process ended, and nobody may catch it
-    """A machine's process ended at the moment that the test had chosen."""
+class Died(BaseException):  # a BaseException, so that no error handler catches it
+    """A machine's process crashed at the point that the test chose."""
 
     def __init__(self, machine: Machine) -> None:
         super().__init__(machine.name)
@@ -54,7 +54,7 @@ class Died(BaseException):  # not an error: a process ended, and nobody may catc
 
 
 class Held:
-    """Completions in order; they arrive by themselves in a later turn, unless ``hold`` is set."""
+    """A queue of callbacks, which run in a later event-loop iteration unless ``hold`` is set."""
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
@@ -78,7 +78,7 @@ class Held:
 
 
 class FakeJournal:
-    """``kvnode.ports.Journal``: what was completed is on the machine's disk."""
+    """A fake ``kvnode.ports.Journal``. A write reaches the machine's disk when it completes."""
 
     def __init__(self, machine: Machine, clock: NodeClock) -> None:
         self._machine = machine
@@ -119,7 +119,7 @@ class FakeJournal:
         self.calls.append("reset")
 
         def write() -> None:
-            assert base.last.term <= self._machine.hard_state.term, "a log ahead of its hard state"
+            assert base.last.term <= self._machine.hard_state.term, "log ahead of hard state"
             self._machine.base, self._machine.entries = base, []
 
         self._put(write, done)
@@ -138,7 +138,7 @@ class FakeJournal:
 
 
 class FakeWorker:
-    """``kvnode.ports.Worker``: a job runs when its completion is due."""
+    """A fake ``kvnode.ports.Worker``. A job runs just before its callback."""
 
     def __init__(self, clock: NodeClock) -> None:
         self.queue = Held(clock)
@@ -155,14 +155,14 @@ class FakeWorker:
             value = job()
         except KvnodeError as error:
             done(None, error)
-        except Exception as error:  # noqa: BLE001  # as the real one does
+        except Exception as error:  # noqa: BLE001  # like the real worker
             done(None, InvariantBroken(f"a job broke: {error!r}"))
         else:
             done(value, None)
 
 
 class FakeIdentity:
-    """``kvnode.ports.IdentityStore``."""
+    """A fake ``kvnode.ports.IdentityStore``."""
 
     def __init__(self, machine: Machine, clock: NodeClock) -> None:
         self._machine = machine
@@ -222,7 +222,7 @@ class FakeIdentity:
 
 
 class FakeSnapshots:
-    """``kvnode.ports.SnapshotStore`` and its one writer; ``fail`` names the step that fails, and how."""
+    """A fake ``kvnode.ports.SnapshotStore`` and writer. ``fail`` maps a step to the error it raises."""
 
     def __init__(self) -> None:
         self.whole: tuple[SnapshotMeta, list[bytes]] | None = None
@@ -267,7 +267,7 @@ class FakeSnapshots:
 
 
 class Machine:
-    """One node: its disk, and the life that runs on it."""
+    """One node: its disk, and the process that currently runs on it."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster
@@ -277,15 +277,15 @@ class Machine:
         self.seeds: list[str] | None = None
         self.scale: ScaleSource | None = None
         self.level = 0
-        """What it understands; 0 is version 0.1.0, which says nothing of levels."""
+        """The feature level that the node supports. 0 imitates version 0.1.0, which reports none."""
         self.incarnations = 0
         self.fenced = ""
         self.dies_in = 0
-        """The process dies when so many more writes are durable, before it hears of the last."""
+        """The process crashes after this many more durable writes, before the last one's callback."""
         self.wipe()
 
     def wipe(self) -> None:
-        """A new, empty volume."""
+        """Replace the volume with an empty one."""
         self.incarnations += 1
         node_id = self.name if self.incarnations == 1 else f"{self.name}-{self.incarnations}"
         self.record = IdentityRecord(NodeId(node_id), self.name, "", "", 0)
@@ -296,7 +296,7 @@ class Machine:
         self.snapshots = FakeSnapshots()
 
     def belongs(self, members: tuple[Member, ...], learners: tuple[Member, ...] = ()) -> None:
-        """Be a founding member, as after a bootstrap."""
+        """Write the state of an initial member, as a bootstrap would."""
         membership = Membership(
             voters=frozenset(m.node_id for m in members),
             learners=frozenset(m.node_id for m in learners),
@@ -307,7 +307,7 @@ class Machine:
         self.entries = [Entry(Index(1), Term(1), EntryKind.MEMBERSHIP, membership.encode())]
 
     def durable(self) -> None:
-        """A write of the identity or of the journal has reached the disk."""
+        """Count a durable identity or journal write, and crash if ``dies_in`` runs out."""
         self.dies_in -= 1
         if self.dies_in == 0:
             raise Died(self)
@@ -353,7 +353,7 @@ class Machine:
         return self.replica
 
     def kill(self) -> None:
-        """The process is gone, and what the journal had not completed with it."""
+        """Kill the process, losing all journal writes that have not completed."""
         self.replica.stopped = True
         self.clock.kill()
         self.transport.close()
@@ -363,7 +363,7 @@ class Machine:
         self.clock.call_soon(done, list(seeds), None)
 
     def _on_fatal(self, error: MustStop) -> None:
-        assert self.fatal is None, "said once"
+        assert self.fatal is None, "on_fatal was called twice"
         self.fatal = error
 
     def events(self, name: str) -> list[dict[str, Any]]:
@@ -386,7 +386,7 @@ class Machine:
 
 
 class Answers:
-    """A completion that remembers, and complains about a second call."""
+    """A completion callback that records its arguments, and fails if it is called twice."""
 
     def __init__(self) -> None:
         self.value: Any = None
@@ -395,13 +395,13 @@ class Answers:
 
     def __call__(self, value: Any, error: KvnodeError | None) -> None:
         self.calls += 1
-        assert self.calls == 1, "answered twice"
+        assert self.calls == 1, "completed twice"
         assert value is None or error is None
         self.value, self.error = value, error
 
     @property
     def effect(self) -> str:
-        assert self.error is not None, f"answered {self.value}"
+        assert self.error is not None, f"succeeded with {self.value}"
         return str(getattr(self.error, "took_effect", "-"))
 
 
@@ -418,7 +418,7 @@ class Cluster:
         self.machines = [Machine(self, f"n{number}") for number in range(count)]
 
     def runs(self) -> int:
-        """A number for a process, never given before."""
+        """Return a unique run ID for a new process."""
         self._runs += 1
         return self._runs
 
@@ -430,7 +430,7 @@ class Cluster:
         return self.machines[-1]
 
     def found(self) -> Cluster:
-        """Skip the bootstrap: everybody is a founding member, and runs."""
+        """Start all machines as initial members, skipping the bootstrap."""
         members = tuple(machine.member() for machine in self.machines)
         for machine in self.machines:
             machine.belongs(members)
@@ -439,7 +439,7 @@ class Cluster:
         return self
 
     def led_by(self, number: int = 0) -> Machine:
-        """Let a machine win an election, and everybody know."""
+        """Make a machine win an election, and wait until all running nodes know it."""
         machine = self.machines[number]
         self.run(0.01)
         machine.replica.raft.campaign()
@@ -462,8 +462,8 @@ class Cluster:
     def until(self, condition: Callable[[], object], seconds: float = 30.0) -> None:
         end = self.world.now + seconds
         while not condition():
-            assert self.world.now < end, "it did not happen in time"
-            assert self.world.step(), "nothing is going to happen any more"
+            assert self.world.now < end, "timed out waiting for the condition"
+            assert self.world.step(), "no events are left"
 
     def leader(self) -> Machine | None:
         leading = [m for m in self.machines if m.replica.is_leader and not m.replica.stopped]

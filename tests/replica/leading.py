@@ -1,4 +1,4 @@
-"""A leader's clock without a cluster, for tests of the timers that run by it."""
+"""A leader's clock without a cluster, for testing the timers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvnode.replica.clocks.leader_clock import LeaderClock, Timers
 
 
 class LeadingClock(LeaderClock):
-    """Runs by ``time``. The node leads at once, until ``lose`` is called."""
+    """A ``LeaderClock`` driven by ``time``. The node is the leader until ``lose`` is called."""
 
     def __init__(self, time: Callable[[], float]) -> None:
         log = SimpleNamespace(commit_index=0)
@@ -25,7 +25,7 @@ class LeadingClock(LeaderClock):
         super().__init__(cast(Any, self.node))
 
     def lead(self, *timers: Timers) -> None:
-        """The node leads in a new term."""
+        """Make the node the leader in a new term."""
         if timers:
             self.drive(*timers)
         self.raft.term += 1
@@ -33,6 +33,6 @@ class LeadingClock(LeaderClock):
         self.follow()
 
     def lose(self) -> None:
-        """Another node leads."""
+        """Make the node lose leadership."""
         self.node.is_leader = False
         self.follow()

@@ -1,4 +1,4 @@
-"""Commands and results as bytes: every kind comes back as it was, and nothing else gets in."""
+"""Every command and result survives a round trip through the codec, and invalid data is rejected."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ COMMANDS: list[Command] = [
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=repr)
-def test_every_command_comes_back_as_it_was(command: Command) -> None:
+def test_every_command_round_trips(command: Command) -> None:
     data = encode(command)
     for decoded in (decode(data), decode_foreign(data, 10_000)):
         assert decoded == command
@@ -109,12 +109,12 @@ def test_every_command_comes_back_as_it_was(command: Command) -> None:
     check_command(command)
 
 
-def test_every_kind_is_tried() -> None:
+def test_examples_cover_every_command_type() -> None:
     assert {type(command) for command in COMMANDS} == set(KINDS.values())
 
 
-def test_numbers_on_disk_are_never_used_again() -> None:
-    """They are in logs that outlive versions (RC-29)."""
+def test_command_numbers_are_never_reused() -> None:
+    """They are stored in logs that outlive any one version (RC-29)."""
     names = {number: kind.__name__ for number, kind in KINDS.items()}
     assert names == {
         1: "KvSet",
@@ -150,7 +150,7 @@ def test_numbers_on_disk_are_never_used_again() -> None:
     assert [verb.value for verb in Verb] == list(range(14))
 
 
-def test_the_form_of_an_entry_is_what_it_was() -> None:
+def test_entry_format_is_stable() -> None:
     """Logs written before ``as_of`` or later fields existed still decode."""
     data = msgpack.packb((5, b"k", b"v", ID, 3))
     assert decode(data) == KvLock(b"k", b"v", ID, 3, 0)
@@ -217,12 +217,12 @@ BAD: list[tuple[Any, ...]] = [
 
 
 @pytest.mark.parametrize("fields", BAD, ids=lambda fields: repr(fields)[:40])
-def test_what_no_node_could_apply_is_refused_at_the_door(fields: tuple[Any, ...]) -> None:
+def test_command_that_no_node_could_apply_is_rejected(fields: tuple[Any, ...]) -> None:
     with pytest.raises(RemoteProtocolError):
         decode_foreign(msgpack.packb(fields), 1 << 20)
 
 
-def test_text_that_is_no_utf8_is_refused_before_it_is_encoded() -> None:
+def test_invalid_utf8_is_rejected_before_encoding() -> None:
     for command in (KvLock(b"k", b"", "\ud800"), SessionDestroy("\ud800" * 36)):
         with pytest.raises(BadRequest):
             check_command(command)
@@ -243,14 +243,14 @@ RESULTS = [
 
 
 @pytest.mark.parametrize("result", RESULTS, ids=repr)
-def test_every_result_comes_back_as_it_was(result: Result) -> None:
+def test_every_result_round_trips(result: Result) -> None:
     wire = msgpack.unpackb(msgpack.packb(encode_result(result)), use_list=False)
     decoded = decode_result(wire)
     assert decoded == result
     assert type(decoded.value) is type(result.value)
 
 
-def test_an_outcome_larger_than_a_frames_arrays_travels() -> None:
+def test_result_with_more_pairs_than_the_array_limit_round_trips() -> None:
     outcome = TxnOutcome((PAIR,) * 20_000, ())
     assert decode_result(encode_result(Result(outcome, 7))).value == outcome
 
@@ -273,13 +273,13 @@ def test_an_outcome_larger_than_a_frames_arrays_travels() -> None:
     ],
     ids=repr,
 )
-def test_what_is_no_result_is_refused(value: Any) -> None:
+def test_malformed_result_is_rejected(value: Any) -> None:
     with pytest.raises(RemoteProtocolError):
         decode_result(value)
 
 
 @given(st.binary(max_size=60))
-def test_no_bytes_get_past_the_door_as_anything_else(data: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_or_canonical(data: bytes) -> None:
     try:
         command = decode_foreign(data, 100)
     except RemoteProtocolError:
@@ -287,8 +287,8 @@ def test_no_bytes_get_past_the_door_as_anything_else(data: bytes) -> None:
     assert encode(command) == data
 
 
-def test_what_may_go_on_while_there_is_no_room() -> None:
-    """RC-70: deletions, releases and ends are the way out."""
+def test_which_commands_are_allowed_on_a_nearly_full_volume() -> None:
+    """RC-70: deletes, lock releases and session ends must stay possible, because they free space."""
     adding = {type(command) for command in COMMANDS if adds_data(command)}
     assert adding == {
         *(KvSet, KvLock, SessionCreate, Txn, EventFire, KvPut, KvAdd, KvCopy, Idempotent),

@@ -1,4 +1,4 @@
-"""A volume without room costs its node the entries and the office, and the cluster nothing (RC-70)."""
+"""A node with a full volume accepts no entries and gives up leadership; the cluster continues (RC-70)."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ FULL = "the volume is nearly full"
 TTL = CheckDefinition(ttl_ns=2 * 10**9)
 
 
-def founded(**settings: object) -> Cluster:
-    """Three nodes of this version."""
+def start_cluster(**settings: object) -> Cluster:
+    """Start three nodes of the current version."""
     cluster = Cluster(3, **settings)
     for machine in cluster.machines:
         machine.level = 1
@@ -26,13 +26,13 @@ def fill(machine: Machine) -> None:
     machine.replica.is_volume_full = True
 
 
-def relieve(machine: Machine) -> None:
+def free_space(machine: Machine) -> None:
     machine.replica.write_refusal = ""
     machine.replica.is_volume_full = False
 
 
-def test_a_full_follower_takes_no_entries_and_catches_up_when_there_is_room() -> None:
-    cluster = founded()
+def test_full_follower_accepts_no_entries_and_catches_up_once_there_is_space() -> None:
+    cluster = start_cluster()
     leader, full, _ = (cluster.led_by(0), *cluster.machines[1:])
     fill(full)
     end = full.replica.raft.log.last_index
@@ -42,17 +42,17 @@ def test_a_full_follower_takes_no_entries_and_catches_up_when_there_is_room() ->
         assert kept.error is None
     cluster.run(5.0)
     assert full.replica.raft.log.last_index == end
-    assert leader.replica.raft.match_index(full.record.node_id) <= end, "it confirmed nothing"
-    assert leader.replica.is_leader, "its election did not come"
+    assert leader.replica.raft.match_index(full.record.node_id) <= end, "nothing acknowledged"
+    assert leader.replica.is_leader, "the follower started no election"
     assert full.replica.status().leader_id == leader.record.node_id
     assert "the volume is full" in full.replica.status().reason
-    relieve(full)
+    free_space(full)
     cluster.until(lambda: full.replica.store.count() == 20, 5.0)
 
 
 def test_a_full_follower_still_votes() -> None:
-    """A majority may depend on its vote, and that needs no more space than the last one."""
-    cluster = founded()
+    """A quorum may depend on its vote, which needs no more space than the previous one."""
+    cluster = start_cluster()
     leader, full, other = (cluster.led_by(0), *cluster.machines[1:])
     fill(full)
     cluster.run(1.0)
@@ -60,8 +60,8 @@ def test_a_full_follower_still_votes() -> None:
     cluster.until(lambda: other.replica.is_leader or full.replica.is_leader)
 
 
-def test_a_leader_without_room_hands_over_to_a_voter_that_has_some() -> None:
-    cluster = founded()
+def test_full_leader_transfers_leadership_to_a_voter_with_free_space() -> None:
+    cluster = start_cluster()
     leader, short, roomy = (cluster.led_by(0), *cluster.machines[1:])
     for machine in (leader, short):
         machine.replica.write_refusal = FULL
@@ -71,11 +71,11 @@ def test_a_leader_without_room_hands_over_to_a_voter_that_has_some() -> None:
     cluster.until(lambda: kept.calls)
     assert kept.error is None
     cluster.run(10 * ASK_S)
-    assert roomy.replica.raft.term == term, "it stays there"
+    assert roomy.replica.raft.term == term, "leadership does not move again"
 
 
-def test_a_leader_without_room_stays_while_nobody_has_any() -> None:
-    cluster = founded()
+def test_full_leader_stays_if_no_voter_has_free_space() -> None:
+    cluster = start_cluster()
     leader = cluster.led_by(0)
     term = leader.replica.raft.term
     for machine in cluster.machines:
@@ -93,15 +93,15 @@ def test_a_leader_without_room_stays_while_nobody_has_any() -> None:
     assert refused.effect == "no"
     assert leader.replica.raft.term == term
     for machine in cluster.machines:
-        relieve(machine)
+        free_space(machine)
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
     assert kept.error is None
 
 
-def test_a_leader_that_takes_no_entries_adds_none_of_its_own() -> None:
-    """Else a check would expire whose reports are refused."""
-    cluster = founded()
+def test_full_leader_appends_no_entries_of_its_own() -> None:
+    """Otherwise a check would expire because its updates are rejected."""
+    cluster = start_cluster()
     leader = cluster.led_by(0)
     check = Check("n", "c", "c", "passing", type="ttl", definition=TTL, is_local=True)
     cluster.ask(leader, Register("n", Node("", "n", "10.0.0.1"), checks=(check,)))
@@ -115,14 +115,14 @@ def test_a_leader_that_takes_no_entries_adds_none_of_its_own() -> None:
         assert isinstance(refused.error, DiskNearlyFull)
     assert leader.replica.raft.log.last_index == end
     for machine in cluster.machines:
-        relieve(machine)
+        free_space(machine)
     taken = leader.ask(report)
     cluster.until(lambda: taken.calls)
     assert taken.value.index == end + 1
 
 
-def test_a_voter_that_is_behind_or_of_version_0_1_0_does_not_get_the_office() -> None:
-    """The one could not take over in time, and the other cannot say whether it has room."""
+def test_leadership_is_not_transferred_to_a_lagging_or_0_1_0_voter() -> None:
+    """A lagging voter could not take over in time, and 0.1.0 cannot report its free space."""
     cluster = Cluster(3)
     cluster.machines[0].level = cluster.machines[1].level = 1
     cluster.found()

@@ -1,4 +1,4 @@
-"""Writes with an idempotency key are done once, whoever leads."""
+"""Writes with an idempotency key are executed once, under any leader."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def once(key: bytes, command: Any) -> Idempotent:
     return Idempotent(key, bytes(16), 1000, 4096, command)
 
 
-def test_a_write_is_done_once_across_leaders_and_restarts(cluster: Cluster) -> None:
+def test_write_is_executed_once_across_leader_changes_and_restarts(cluster: Cluster) -> None:
     assert cluster.ask(cluster.machines[2], once(b"k", KvAdd(b"n", 5))) == 5
     cluster.hand_over(1)
     assert cluster.ask(cluster.machines[0], once(b"k", KvAdd(b"n", 5))) == 5
@@ -43,7 +43,7 @@ def test_a_write_is_done_once_across_leaders_and_restarts(cluster: Cluster) -> N
     assert cluster.ask(cluster.machines[2], once(b"l", KvAdd(b"n", 5))) == 10
 
 
-def test_keys_of_writes_are_forgotten_after_their_window() -> None:
+def test_idempotency_keys_expire_after_their_window() -> None:
     cluster = Cluster(1, idempotency_window_s=30.0).found()
     node = cluster.led_by(0)
     assert cluster.ask(node, once(b"k", KvAdd(b"n", 5))) == 5
@@ -54,8 +54,10 @@ def test_keys_of_writes_are_forgotten_after_their_window() -> None:
     assert cluster.ask(node, once(b"k", KvAdd(b"n", 5))) == 10
 
 
-def test_a_lock_that_was_taken_is_told_again_in_spite_of_a_lock_delay(cluster: Cluster) -> None:
-    """The leader's clock refuses locks before the log; but this one may have been taken long ago."""
+def test_repeated_lock_returns_its_original_result_despite_a_lock_delay(cluster: Cluster) -> None:
+    """The leader normally rejects a delayed lock without logging it, but this one may have succeeded
+    before.
+    """
     leader = cluster.machines[0]
     for who in (A, B):
         cluster.ask(leader, SessionCreate(who, "", "n0", 5 * SECOND, RELEASE, "", 0, (), ()))

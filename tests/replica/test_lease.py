@@ -1,4 +1,4 @@
-"""``read_mode = lease``: the leader answers without asking, as long as it may (decision 0003)."""
+"""With ``read_mode = lease``, the leader serves reads locally while its lease is valid (decision 0003)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from kvnode.replica.facade import Consistency
 from tests.replica.harness import Answers, Cluster, Machine
 
 PROMISED_S = 0.5
-"""Half of the default election time-out."""
+"""Half of the default election timeout."""
 
 
 def cluster(level: int = 1, **settings: str) -> Cluster:
-    """Three nodes that have been led by the first for a while."""
+    """Start three nodes, and let the first be the leader for a while."""
     found = Cluster(3, finalize_after_s=0.5, **settings)
     for machine in found.machines:
         machine.level = level
@@ -26,32 +26,32 @@ def ask(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> Ans
     return answers
 
 
-def is_answered_alone(found: Cluster, machine: Machine, consistency: Consistency) -> bool:
-    """Whether a read is answered at once, without time for a question to others."""
+def is_served_locally(found: Cluster, machine: Machine, consistency: Consistency) -> bool:
+    """Whether a read completes too quickly to have involved another node."""
     answers = ask(machine, consistency)
     found.run(0.0)
     return answers.value is not None
 
 
-def test_a_leader_answers_alone_until_its_lease_ends() -> None:
+def test_leader_serves_reads_locally_until_its_lease_expires() -> None:
     found = cluster(read_mode="lease")
     leader, follower = found.machines[:2]
-    assert is_answered_alone(found, leader, Consistency.DEFAULT)
-    assert not is_answered_alone(found, leader, Consistency.CONSISTENT)
-    assert not is_answered_alone(found, follower, Consistency.DEFAULT)
+    assert is_served_locally(found, leader, Consistency.DEFAULT)
+    assert not is_served_locally(found, leader, Consistency.CONSISTENT)
+    assert not is_served_locally(found, follower, Consistency.DEFAULT)
     found.isolate(leader)
     began = found.world.now
-    while is_answered_alone(found, leader, Consistency.DEFAULT):
+    while is_served_locally(found, leader, Consistency.DEFAULT):
         found.run(0.01)
     assert found.world.now - began < PROMISED_S * 0.9
-    assert leader.replica.is_leader, "it does not know that it is alone"
+    assert leader.replica.is_leader, "it has not noticed the partition"
     late = ask(leader)
     found.until(lambda: found.leader() not in (leader, None))
     assert found.world.now - began > PROMISED_S
     assert not late.calls
 
 
-def test_a_read_needs_no_turn_under_a_lease_once_all_is_applied() -> None:
+def test_leased_read_is_synchronous_once_everything_is_applied() -> None:
     found = cluster(read_mode="lease")
     leader, follower = (machine.replica for machine in found.machines[:2])
     assert leader.read_now(Consistency.DEFAULT) == (True, 0)
@@ -71,14 +71,14 @@ def test_a_read_needs_no_turn_under_a_lease_once_all_is_applied() -> None:
     assert leader.read_now(Consistency.DEFAULT) is None
 
 
-def test_without_the_setting_or_with_old_members_a_majority_is_asked() -> None:
+def test_reads_use_a_quorum_without_the_setting_or_with_old_members() -> None:
     for found in (cluster(), cluster(level=0, read_mode="lease")):
-        assert not is_answered_alone(found, found.machines[0], Consistency.DEFAULT)
+        assert not is_served_locally(found, found.machines[0], Consistency.DEFAULT)
         assert all(machine.record.promise_ms == 0 for machine in found.machines)
 
 
-def test_the_disk_knows_of_a_promise_before_it_is_given() -> None:
-    """A follower that restarts at once keeps it."""
+def test_promise_is_durable_before_it_is_given() -> None:
+    """A follower that restarts immediately still honours it."""
     found = cluster(read_mode="lease")
     leader, follower, other = found.machines
     assert follower.record.promise_ms == 500
@@ -95,7 +95,7 @@ def test_the_disk_knows_of_a_promise_before_it_is_given() -> None:
 
 
 def test_no_promise_while_an_older_version_could_still_open_the_data() -> None:
-    """It would know of none, and vote at once. The leader may have learned of the new level first."""
+    """That version would ignore the promise and vote. The leader may learn of the new level first."""
     found = cluster(level=0)
     leader, follower = (machine.replica.raft for machine in found.machines[:2])
     follower.step(Lease(leader.id, follower.id, follower.term, 1, 500))
@@ -104,7 +104,7 @@ def test_no_promise_while_an_older_version_could_still_open_the_data() -> None:
     assert found.machines[1].record.promise_ms == 0
 
 
-def test_a_lease_ends_before_leadership_is_handed_over() -> None:
+def test_lease_ends_before_leadership_is_transferred() -> None:
     found = cluster(read_mode="lease")
     leader = found.machines[0]
     leader.replica.raft.transfer_leadership(found.machines[1].record.node_id)

@@ -1,4 +1,4 @@
-"""``GET /pods``: all are asked, within a bound in time; digests are compared at one index (RC-74)."""
+"""``GET /pods`` queries all nodes within a time limit, and compares digests at one index (RC-74)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def cluster() -> Cluster:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_every_pod_is_there_once_with_an_equal_digest(cluster: Cluster, number: int) -> None:
+def test_every_pod_is_listed_once_with_the_same_digest(cluster: Cluster, number: int) -> None:
     rows = ask(cluster, number, "n0:1", "n1:1", "n2:1")
     assert sorted(row.name for row in rows) == ["n0", "n1", "n2"]
     assert {row.keys for row in rows} == {10}
@@ -42,7 +42,7 @@ def test_every_pod_is_there_once_with_an_equal_digest(cluster: Cluster, number: 
     assert {row.lag for row in rows} == {0}
 
 
-def test_a_pod_that_lags_is_compared_at_the_index_that_all_have(cluster: Cluster) -> None:
+def test_digests_are_compared_at_the_index_of_the_slowest_pod(cluster: Cluster) -> None:
     slow = cluster.machines[2]
     slow.journal.queue.hold = True
     cluster.machines[0].write(b"more")
@@ -53,7 +53,7 @@ def test_a_pod_that_lags_is_compared_at_the_index_that_all_have(cluster: Cluster
     assert {row.digest_index for row in rows.values()} == {rows["n2"].applied_index}
 
 
-def test_who_is_away_is_listed_with_the_reason(cluster: Cluster) -> None:
+def test_unreachable_pod_is_listed_with_the_reason(cluster: Cluster) -> None:
     cluster.machines[2].kill()
     rows = {row.address: row for row in ask(cluster, 0, "nobody:1")}
     assert not rows["n2:1"].reachable
@@ -63,7 +63,7 @@ def test_who_is_away_is_listed_with_the_reason(cluster: Cluster) -> None:
     assert rows["n0:1"].digest == rows["n1:1"].digest != ""
 
 
-def test_a_silent_pod_costs_a_second_and_not_more(cluster: Cluster) -> None:
+def test_unresponsive_pod_is_listed_as_unreachable_within_the_time_limit(cluster: Cluster) -> None:
     cluster.machines[1].clock.pause()
     n1: Any = cluster.machines[1].transport
     n1.receive_request = lambda *_: None
@@ -71,8 +71,7 @@ def test_a_silent_pod_costs_a_second_and_not_more(cluster: Cluster) -> None:
     assert not rows["n1:1"].reachable
 
 
-def test_a_pod_of_another_cluster_is_shown_and_not_compared(cluster: Cluster) -> None:
-    stranger = Cluster(1)
+def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: Cluster) -> None:
     alone = cluster.add("n9")
     alone.seeds = []
     alone.start()
@@ -80,14 +79,13 @@ def test_a_pod_of_another_cluster_is_shown_and_not_compared(cluster: Cluster) ->
     assert rows["n9"].cluster_id == ""
     assert rows["n9"].digest == ""
     assert rows["n0"].digest
-    assert stranger.machines
     answers = Answers()
     cluster.machines[0].replica.pod_values(b"0", ("n9:1",), answers)
     cluster.until(lambda: answers.calls)
     assert sorted(row.address for row in answers.value) == ["n0:1", "n1:1", "n2:1"]
 
 
-def test_an_answer_of_the_wrong_form_is_an_error_in_its_row(cluster: Cluster) -> None:
+def test_malformed_response_marks_the_pod_as_unreachable(cluster: Cluster) -> None:
     request = cluster.machines[0].transport.request_address
 
     def lying(address: str, method: str, payload: Any, timeout_s: float, done: Any) -> None:
@@ -101,7 +99,7 @@ def test_an_answer_of_the_wrong_form_is_an_error_in_its_row(cluster: Cluster) ->
     assert [row.reachable for row in rows if row.address != "n0:1"] == [False, False]
 
 
-def test_an_empty_node_answers_for_itself() -> None:
+def test_node_without_a_cluster_lists_itself() -> None:
     cluster = Cluster(3)
     cluster.machines[0].seeds = []
     cluster.machines[0].start()
@@ -109,8 +107,8 @@ def test_an_empty_node_answers_for_itself() -> None:
     assert [(row.name, row.digest) for row in rows] == [("n0", "")]
 
 
-def test_what_each_pod_holds_under_a_key() -> None:
-    """From its own copy; who cannot say it is listed with the reason."""
+def test_each_pod_reports_its_value_of_a_key() -> None:
+    """Each pod reads its local copy. A pod that cannot respond is listed with the reason."""
     cluster = Cluster(4)
     for machine in cluster.machines[:3]:
         machine.level = 1

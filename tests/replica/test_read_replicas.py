@@ -1,4 +1,4 @@
-"""Read replicas: learners for good, which serve and never decide (thesis §4.2.1; Consul's -read-replica)."""
+"""Read replicas are permanent learners that serve requests but never vote (Raft thesis §4.2.1)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.replica.harness import Answers, Cluster, Machine
 
 
 def start(**settings: float) -> tuple[Cluster, Machine, Machine]:
-    """Three voters, and a read replica that has joined."""
+    """Start three voters and a read replica that has joined them."""
     cluster = Cluster(3, **settings).found()
     leader = cluster.led_by(0)
     reader = cluster.add("read-0")
@@ -24,7 +24,7 @@ def start(**settings: float) -> tuple[Cluster, Machine, Machine]:
     return cluster, leader, reader
 
 
-def test_it_stays_a_learner_however_well_it_keeps_up() -> None:
+def test_read_replica_is_never_promoted() -> None:
     cluster, leader, _ = start()
     cluster.run(60.0)
     membership = leader.replica.raft.membership
@@ -35,8 +35,8 @@ def test_it_stays_a_learner_however_well_it_keeps_up() -> None:
     assert (row.voter, row.read_replica) == (False, True)
 
 
-def test_two_keep_no_connection_with_each_other() -> None:
-    """The servers keep one with both, so the number of connections grows with theirs."""
+def test_read_replicas_do_not_connect_to_each_other() -> None:
+    """Only the servers connect to them, so the number of connections grows linearly."""
     cluster, leader, reader = start()
     other = cluster.add("read-1")
     other.settings = reader.settings
@@ -51,7 +51,7 @@ def test_two_keep_no_connection_with_each_other() -> None:
     cluster.until(lambda: other.replica.store.get(b"k") is not None)
 
 
-def test_it_answers_stale_reads_alone_and_all_others_through_the_leader() -> None:
+def test_read_replica_serves_stale_reads_locally_and_forwards_the_rest() -> None:
     cluster, leader, reader = start()
     written = reader.write(b"k", b"v")
     cluster.until(lambda: written.calls)
@@ -73,15 +73,15 @@ def test_it_answers_stale_reads_alone_and_all_others_through_the_leader() -> Non
 
 
 def stale(cluster: Cluster, machine: Machine) -> tuple[float, int]:
-    """How old a stale read says that it may be, in seconds, and the index that it sees."""
+    """Return the age in seconds that a stale read reports, and the index that it sees."""
     answer = Answers()
     machine.replica.read(Consistency.STALE, answer)
     cluster.until(lambda: answer.calls)
     return answer.value.last_contact_ms / 1000, machine.replica.store.applied_index
 
 
-def test_its_copy_is_no_older_than_a_stale_read_says() -> None:
-    """It gets entries a few times a second: no message in between may let the copy seem newer than it is."""
+def test_data_is_no_older_than_a_stale_read_reports() -> None:
+    """Entries arrive a few times per second. Messages in between must not make the data seem fresher."""
     cluster, leader, reader = start()
     committed: list[tuple[float, int]] = []
     ages = []
@@ -98,7 +98,7 @@ def test_its_copy_is_no_older_than_a_stale_read_says() -> None:
     assert 0.1 < max(ages) < 0.4
 
 
-def test_who_asks_it_does_not_wait_for_its_turn_to_get_entries() -> None:
+def test_requests_do_not_wait_for_the_periodic_replication() -> None:
     cluster, leader, reader = start()
     for number in range(20):
         leader.write(b"others")
@@ -107,14 +107,14 @@ def test_who_asks_it_does_not_wait_for_its_turn_to_get_entries() -> None:
         answer = reader.write(b"k") if number % 2 else reader.read()
         cluster.until(lambda answer=answer: answer.calls)  # type: ignore[misc]
         assert answer.error is None
-        if number % 2:  # what it has written can be found there
+        if number % 2:  # the client can read its own write there
             while stale(cluster, reader)[1] < answer.value.index:
                 cluster.run(0.001)
         assert cluster.world.now - began < 0.03
 
 
-def test_it_is_healthy_while_many_write() -> None:
-    """What it has to wait for is not trailing, and the pause between two messages is no silence."""
+def test_read_replica_stays_healthy_under_write_load() -> None:
+    """Batched replication does not count as lag, and the pause between messages is not an outage."""
     cluster, leader, reader = start()
     lacking = 0
     for _ in range(60):
@@ -129,8 +129,8 @@ def test_it_is_healthy_while_many_write() -> None:
     cluster.until(lambda: not leader.replica.autopilot.judge().healthy, 1.0)
 
 
-def test_it_counts_in_no_majority_and_never_leads() -> None:
-    """Two of three voters gone: a third copy does not help."""
+def test_read_replica_counts_in_no_quorum_and_never_becomes_leader() -> None:
+    """With two of three voters gone, an extra copy does not restore the quorum."""
     cluster, leader, reader = start()
     for machine in cluster.machines[1:3]:
         machine.kill()
@@ -145,7 +145,7 @@ def test_it_counts_in_no_majority_and_never_leads() -> None:
     assert refused.error is not None
 
 
-def test_it_is_still_one_after_a_restart_of_everybody() -> None:
+def test_role_survives_a_restart_of_all_nodes() -> None:
     cluster, leader, reader = start()
     cluster.run(1.0)
     for machine in cluster.machines:
@@ -159,8 +159,8 @@ def test_it_is_still_one_after_a_restart_of_everybody() -> None:
 
 
 @pytest.mark.parametrize("was", ["voter", "read replica"])
-def test_the_setting_of_a_member_changes_nothing_and_is_said(was: str) -> None:
-    """One node's setting must not shrink a majority, nor widen it."""
+def test_changed_setting_keeps_the_role_and_is_reported(was: str) -> None:
+    """One node's setting must not change the size of the quorum."""
     cluster, leader, reader = start()
     machine = cluster.machines[2] if was == "voter" else reader
     before = leader.replica.raft.membership
@@ -172,7 +172,7 @@ def test_the_setting_of_a_member_changes_nothing_and_is_said(was: str) -> None:
     assert "it keeps the role it joined with" in machine.replica.status().reason
 
 
-def test_removed_it_may_join_anew_as_what_it_is_told_to_be() -> None:
+def test_removed_node_can_rejoin_in_its_configured_role() -> None:
     cluster, leader, reader = start()
     removed = Answers()
     leader.replica.remove_member(NodeId("read-0"), removed)
@@ -186,7 +186,7 @@ def test_removed_it_may_join_anew_as_what_it_is_told_to_be() -> None:
 
 
 @pytest.mark.slow
-def test_a_dead_one_is_removed_after_its_grace_and_a_dead_voter_is_not() -> None:
+def test_dead_read_replica_is_removed_after_its_grace_period_but_a_voter_is_not() -> None:
     cluster, leader, reader = start(read_replica_grace_s=20.0)
     reader.kill()
     cluster.machines[2].kill()
@@ -198,14 +198,14 @@ def test_a_dead_one_is_removed_after_its_grace_and_a_dead_voter_is_not() -> None
 
 
 @pytest.mark.slow
-def test_zero_means_never() -> None:
+def test_grace_period_of_zero_disables_removal() -> None:
     cluster, leader, reader = start(read_replica_grace_s=0.0)
     reader.kill()
     cluster.run(120.0)
     assert leader.replica.raft.membership.read_replicas
 
 
-def test_it_founds_nothing_and_does_not_count_among_founders() -> None:
+def test_read_replica_takes_no_part_in_bootstrap() -> None:
     cluster = Cluster(3)
     reader = cluster.add("a-0")  # sorts before all others
     reader.settings = replace(cluster.settings, bootstrap_expect=0, read_replica=True)
@@ -218,7 +218,7 @@ def test_it_founds_nothing_and_does_not_count_among_founders() -> None:
     assert membership.read_replicas <= {"a-0"}
 
 
-def test_a_lost_volume_of_a_read_replica_comes_back_as_one() -> None:
+def test_read_replica_rejoins_as_one_after_losing_its_volume() -> None:
     cluster, leader, reader = start()
     reader.kill()
     reader.wipe()
@@ -227,7 +227,7 @@ def test_a_lost_volume_of_a_read_replica_comes_back_as_one() -> None:
     assert "read-0" in leader.replica.raft.membership.removed
 
 
-def test_the_core_admits_no_voting_read_replica() -> None:
+def test_core_rejects_a_voting_read_replica() -> None:
     _, leader, _ = start()
     membership = leader.replica.raft.membership
     with pytest.raises(MembershipRefused):
@@ -236,7 +236,7 @@ def test_the_core_admits_no_voting_read_replica() -> None:
         )
 
 
-def test_memberships_of_older_builds_and_without_read_replicas_are_the_same_bytes() -> None:
+def test_membership_without_read_replicas_encodes_as_in_older_versions() -> None:
     member = Member(NodeId("a"), "n-0", "h:1")
     plain = Membership(frozenset({NodeId("a")}), members=(member,))
     assert b"read_replicas" not in plain.encode()

@@ -1,4 +1,4 @@
-"""The turn: saved before said, applied only when durable here, answered once, silent after the end."""
+"""The driver saves before it sends, applies only durable entries, and sends nothing after it stops."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def cluster() -> Cluster:
 
 
 def sent(machine: Machine) -> list[Any]:
-    """What the machine's driver gives the transport from now on."""
+    """Record the messages that the machine passes to its transport from now on."""
     messages: list[Any] = []
     send = machine.transport.send
 
@@ -47,7 +47,7 @@ def sent(machine: Machine) -> list[Any]:
 # -- the Ready contract -----------------------------------------------------------------------------
 
 
-def test_a_follower_acknowledges_only_what_its_disk_holds(cluster: Cluster) -> None:
+def test_follower_acknowledges_only_durable_entries(cluster: Cluster) -> None:
     """RC-1, RC-3."""
     leader, follower, other = cluster.machines
     cluster.isolate(other)
@@ -65,7 +65,7 @@ def test_a_follower_acknowledges_only_what_its_disk_holds(cluster: Cluster) -> N
     cluster.until(lambda: answers.calls)
 
 
-def test_a_vote_leaves_after_it_is_on_disk(cluster: Cluster) -> None:
+def test_vote_is_sent_only_after_it_is_durable(cluster: Cluster) -> None:
     """RC-2."""
     voter = cluster.machines[1]
     raft = voter.replica.raft
@@ -84,8 +84,8 @@ def test_a_vote_leaves_after_it_is_on_disk(cluster: Cluster) -> None:
     assert voter.hard_state == (term, NodeId("n2"))
 
 
-def test_the_store_never_leads_the_own_log(cluster: Cluster) -> None:
-    """A majority holds it, but this disk does not yet: the engine may be ahead of the log else (RC-10)."""
+def test_store_is_never_ahead_of_the_local_log(cluster: Cluster) -> None:
+    """An entry that is committed but not yet durable locally must not be applied (RC-10)."""
     leader = cluster.machines[0]
     cluster.run(0.1)
     leader.journal.queue.hold = True
@@ -102,7 +102,7 @@ def test_the_store_never_leads_the_own_log(cluster: Cluster) -> None:
     assert answers.value.value is True
 
 
-def test_a_cluster_of_one_answers_after_its_own_sync() -> None:
+def test_single_node_cluster_responds_after_its_own_sync() -> None:
     """RC-7."""
     cluster = Cluster(1).found()
     cluster.until(lambda: cluster.leader() and cluster.machines[0].replica.raft.has_term_commit)
@@ -116,7 +116,7 @@ def test_a_cluster_of_one_answers_after_its_own_sync() -> None:
     cluster.until(lambda: answers.calls)
 
 
-def test_a_turns_writes_share_one_write_of_the_log_and_one_frame_per_follower(
+def test_writes_of_one_cycle_share_a_log_write_and_one_frame_per_follower(
     cluster: Cluster,
 ) -> None:
     leader = cluster.machines[0]
@@ -128,11 +128,11 @@ def test_a_turns_writes_share_one_write_of_the_log_and_one_frame_per_follower(
     assert len([m for m in messages if getattr(m, "entries", ())]) == 2
 
 
-# -- failing ----------------------------------------------------------------------------------------
+# -- fatal errors -----------------------------------------------------------------------------------
 
 
-def test_after_a_failed_sync_nothing_is_said_any_more(cluster: Cluster) -> None:
-    """RC-8: no reply, no vote, no heartbeat, no answer that says success."""
+def test_nothing_is_sent_after_a_failed_sync(cluster: Cluster) -> None:
+    """RC-8: no replies, votes, heartbeats or successful responses."""
     leader, follower, _ = cluster.machines
     follower.journal.failure = DiskFailed("input/output error")
     answers = leader.write(b"k")
@@ -144,10 +144,10 @@ def test_after_a_failed_sync_nothing_is_said_any_more(cluster: Cluster) -> None:
     assert messages == []
     assert late.error is None or isinstance(late.error, NoLeader)
     assert follower.replica.status().state == "failed"
-    assert answers.value.value is True, "the others are a majority"
+    assert answers.value.value is True, "the other nodes form a quorum"
 
 
-def test_a_failed_sync_of_the_leader_confirms_nothing(cluster: Cluster) -> None:
+def test_failed_sync_on_the_leader_acknowledges_nothing(cluster: Cluster) -> None:
     leader = cluster.machines[0]
     leader.journal.failure = DiskFailed("input/output error")
     answers = leader.write(b"k")
@@ -157,8 +157,8 @@ def test_a_failed_sync_of_the_leader_confirms_nothing(cluster: Cluster) -> None:
     assert cluster.leader() is not leader
 
 
-def test_messages_made_in_the_turn_that_fails_stay_here(cluster: Cluster) -> None:
-    """A broken invariant is found while messages are already on their way out."""
+def test_messages_of_a_failed_cycle_are_not_sent(cluster: Cluster) -> None:
+    """An invariant violation is detected while messages are already in the outbox."""
     leader = cluster.machines[0]
     messages = sent(leader)
     leader.write(b"k")
@@ -177,8 +177,8 @@ def test_messages_made_in_the_turn_that_fails_stay_here(cluster: Cluster) -> Non
     assert len(messages) == count
 
 
-def test_what_is_posted_after_the_end_stays_here(cluster: Cluster) -> None:
-    """A part that a message was given to may find that the node must stop."""
+def test_messages_posted_after_a_fatal_error_are_not_sent(cluster: Cluster) -> None:
+    """A component that handles an outgoing message may find that the node must stop."""
     leader = cluster.machines[0]
     replica, raft = leader.replica, leader.replica.raft
     messages = sent(leader)
@@ -191,10 +191,10 @@ def test_what_is_posted_after_the_end_stays_here(cluster: Cluster) -> None:
     assert messages == []
 
 
-def test_what_changes_nothing_takes_no_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A write takes two turns of the leader, to propose and to commit it, and one of each follower.
+def test_input_that_changes_nothing_triggers_no_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A write takes two cycles on the leader, to propose and to commit it, and one on each follower.
 
-    The disk's report to a follower takes none, nor does the second follower's answer.
+    A follower's disk completion takes none, and neither does the second follower's reply.
     """
     cluster = Cluster(3, tick_ms=1000, heartbeat_ms=2000, election_timeout_ms=20_000).found()
     leader = cluster.led_by(0)
@@ -209,15 +209,15 @@ def test_what_changes_nothing_takes_no_turn(monkeypatch: pytest.MonkeyPatch) -> 
 
         monkeypatch.setattr(machine.replica.leader_clock, "follow", counted)
     answers = leader.write(b"k")
-    cluster.run(0.009)  # then the others hear that it is committed
+    cluster.run(0.009)  # the followers learn of the commit only after this
     assert answers.calls
     assert turns == {"n0": 2, "n1": 1, "n2": 1}
 
 
-def test_a_turn_that_breaks_off_stops_the_node(
+def test_exception_in_a_cycle_stops_the_node(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it had not yet saved, sent or applied would never be."""
+    """The rest of the cycle's saves, messages and entries would be lost."""
     leader = cluster.machines[0]
 
     def broken() -> None:
@@ -228,7 +228,7 @@ def test_a_turn_that_breaks_off_stops_the_node(
         leader.replica.driver.run_cycle()
 
 
-def test_two_leaders_of_one_term_stop_the_node_that_sees_it(cluster: Cluster) -> None:
+def test_node_stops_when_it_sees_two_leaders_in_one_term(cluster: Cluster) -> None:
     """RC-75."""
     leader, other, _ = cluster.machines
     beat = Heartbeat(NodeId("n1"), NodeId("n0"), leader.replica.raft.term, Index(0), 0)
@@ -240,8 +240,8 @@ def test_two_leaders_of_one_term_stop_the_node_that_sees_it(cluster: Cluster) ->
 # -- losing leadership --------------------------------------------------------------------------------
 
 
-def test_reads_of_a_deposed_leader_are_answered_by_the_next(cluster: Cluster) -> None:
-    """RC-32; and the ones that a peer asked for go back to it (RC-59)."""
+def test_reads_of_a_deposed_leader_are_served_by_its_successor(cluster: Cluster) -> None:
+    """RC-32. Reads that a peer forwarded are returned to that peer (RC-59)."""
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     own, forwarded = n0.read(), Answers()
@@ -254,7 +254,7 @@ def test_reads_of_a_deposed_leader_are_answered_by_the_next(cluster: Cluster) ->
     assert own.error is None
 
 
-def test_a_write_that_another_leader_replaced_certainly_did_not_happen(cluster: Cluster) -> None:
+def test_write_replaced_by_another_leader_has_no_effect(cluster: Cluster) -> None:
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     lost = n0.write(b"lost")
@@ -279,7 +279,7 @@ def test_the_commit_index_reaches_followers_without_traffic(cluster: Cluster) ->
     assert follower.replica.store.get(b"k") is not None
 
 
-def test_stale_reads_are_answered_without_anybody(cluster: Cluster) -> None:
+def test_stale_reads_need_no_other_node(cluster: Cluster) -> None:
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     cluster.run(5.0)
@@ -291,8 +291,8 @@ def test_stale_reads_are_answered_without_anybody(cluster: Cluster) -> None:
     assert answers.value.last_contact_ms > 2000
 
 
-def test_a_write_in_the_log_has_its_own_time(cluster: Cluster) -> None:
-    """The time to wait for a leader is over once there is one."""
+def test_appended_write_gets_a_new_deadline(cluster: Cluster) -> None:
+    """The timeout for finding a leader no longer applies once the write is in the log."""
     leader, *others = cluster.machines
     for machine in others:
         machine.journal.queue.hold = True
@@ -306,7 +306,7 @@ def test_a_write_in_the_log_has_its_own_time(cluster: Cluster) -> None:
     assert answers.error is None
 
 
-def test_a_write_in_the_log_is_given_up_in_time_however_long_one_waits_for_a_leader() -> None:
+def test_appended_write_times_out_regardless_of_the_leader_wait() -> None:
     cluster = Cluster(3, leader_wait_s=60, request_timeout_s=2).found()
     leader = cluster.led_by(0)
     cluster.run(1.0)
@@ -318,7 +318,7 @@ def test_a_write_in_the_log_is_given_up_in_time_however_long_one_waits_for_a_lea
     assert answers.effect == "unknown"
 
 
-def test_who_waits_for_no_leader_still_gives_the_one_there_is_time_to_answer() -> None:
+def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
     cluster = Cluster(3, leader_wait_s=0).found()
     leader, follower = cluster.led_by(0), cluster.machines[1]
     for _ in range(100):
@@ -332,7 +332,7 @@ def test_who_waits_for_no_leader_still_gives_the_one_there_is_time_to_answer() -
     assert handed_over.error is None
 
 
-def test_ready_means_to_have_got_where_the_cluster_was(cluster: Cluster) -> None:
+def test_catch_up_index_is_learned_from_the_leader_after_a_start(cluster: Cluster) -> None:
     cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
     n2 = cluster.machines[2]
     n2.kill()
@@ -353,7 +353,9 @@ def stop(machine: Machine) -> list[bool]:
     return done
 
 
-def test_a_stopping_leader_hands_over_and_answers_what_is_open(cluster: Cluster) -> None:
+def test_stopping_leader_transfers_leadership_and_completes_pending_requests(
+    cluster: Cluster,
+) -> None:
     """RC-57."""
     leader = cluster.machines[0]
     answers = [leader.write(b"%d" % number) for number in range(5)]
@@ -366,7 +368,7 @@ def test_a_stopping_leader_hands_over_and_answers_what_is_open(cluster: Cluster)
     assert cluster.leader() not in (None, leader)
 
 
-def test_requests_that_keep_coming_do_not_hold_up_the_end(cluster: Cluster) -> None:
+def test_continuous_requests_do_not_delay_shutdown(cluster: Cluster) -> None:
     leader = cluster.machines[0]
     answers: list[Answers] = []
 
@@ -388,7 +390,7 @@ def test_requests_that_keep_coming_do_not_hold_up_the_end(cluster: Cluster) -> N
     assert all(isinstance(found.error, NoLeader) for found in refused)
 
 
-def test_a_node_without_a_leader_stops_in_time_and_leaves_nobody_waiting(
+def test_node_without_a_leader_stops_in_time_and_fails_its_requests(
     cluster: Cluster,
 ) -> None:
     n0 = cluster.machines[0]
@@ -404,8 +406,8 @@ def test_a_node_without_a_leader_stops_in_time_and_leaves_nobody_waiting(
     assert isinstance(late.error, NoLeader)
 
 
-def test_a_read_in_the_core_is_answered_at_the_end(cluster: Cluster) -> None:
-    """It is in none of the pending's queues."""
+def test_read_in_the_core_fails_at_shutdown(cluster: Cluster) -> None:
+    """It is in none of the queues of ``PendingRequests``."""
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     cluster.run(0.02)
@@ -416,7 +418,7 @@ def test_a_read_in_the_core_is_answered_at_the_end(cluster: Cluster) -> None:
     assert isinstance(read.error, NoLeader)
 
 
-def test_a_write_on_its_way_to_the_leader_is_unknown_at_the_end(cluster: Cluster) -> None:
+def test_forwarded_write_has_an_unknown_outcome_at_shutdown(cluster: Cluster) -> None:
     leader, n1, _ = cluster.machines
     leader.clock.pause()
     cluster.run(0.01)
@@ -426,7 +428,7 @@ def test_a_write_on_its_way_to_the_leader_is_unknown_at_the_end(cluster: Cluster
     assert answers.effect == "unknown"
 
 
-def test_a_lone_node_and_an_empty_one_stop_at_once() -> None:
+def test_single_node_and_empty_node_stop_immediately() -> None:
     cluster = Cluster(1).found()
     node = cluster.machines[0]
     cluster.until(lambda: node.replica.raft.role is Role.LEADER)
@@ -440,7 +442,7 @@ def test_a_lone_node_and_an_empty_one_stop_at_once() -> None:
     assert cluster.world.now - began < 0.2
 
 
-def test_a_stopped_node_hears_and_answers_nothing(cluster: Cluster) -> None:
+def test_stopped_node_ignores_messages_and_serves_nothing(cluster: Cluster) -> None:
     n1 = cluster.machines[1]
     done = stop(n1)
     cluster.until(lambda: done)
@@ -457,7 +459,7 @@ def test_a_stopped_node_hears_and_answers_nothing(cluster: Cluster) -> None:
 # -- removal ------------------------------------------------------------------------------------------
 
 
-def test_a_removed_node_stores_it_answers_everybody_and_ends(cluster: Cluster) -> None:
+def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster: Cluster) -> None:
     """RC-47."""
     leader, _, n2 = cluster.machines
     cluster.until(lambda: n2.replica.lag.start_index)
@@ -468,13 +470,13 @@ def test_a_removed_node_stores_it_answers_everybody_and_ends(cluster: Cluster) -
     assert gone.calls == 1
     assert isinstance(n2.fatal, Removed)
     assert n2.fatal.served
-    assert n2.identity.aside, "durable before the process ends"
+    assert n2.identity.aside, "durable before the process exits"
     assert waiting.calls == 1
     assert n2.replica.status().state == "removed"
     assert n2.replica.pending.count == 0
 
 
-def test_a_completion_that_asks_again_while_everything_ends_is_refused(cluster: Cluster) -> None:
+def test_request_from_a_callback_during_shutdown_is_rejected(cluster: Cluster) -> None:
     n2 = cluster.machines[2]
     again: list[Answers] = []
 
@@ -491,8 +493,8 @@ def test_a_completion_that_asks_again_while_everything_ends_is_refused(cluster: 
     assert [type(found.error) for found in again] == [NoLeader, NoLeader]
 
 
-def test_a_loop_that_stood_still_is_said(cluster: Cluster) -> None:
-    """RC-69: an operator looks for the reason of an election."""
+def test_event_loop_stall_is_logged(cluster: Cluster) -> None:
+    """RC-69: the log must show operators why an election happened."""
     leader = cluster.machines[0]
     leader.clock.pause()
     cluster.run(3.0)
@@ -502,7 +504,7 @@ def test_a_loop_that_stood_still_is_said(cluster: Cluster) -> None:
     assert cluster.machines[1].events("loop_stalled") == []
 
 
-def test_a_time_without_a_leader_is_said_once_with_who_is_missing(cluster: Cluster) -> None:
+def test_leader_outage_is_logged_once_with_the_missing_members(cluster: Cluster) -> None:
     last = cluster.machines[0]
     for other in cluster.machines[1:]:
         other.kill()
@@ -517,8 +519,8 @@ def test_a_time_without_a_leader_is_said_once_with_who_is_missing(cluster: Clust
     assert len(last.events("no_leader")) == 1
 
 
-def test_a_leader_whose_disk_hangs_hands_over(cluster: Cluster) -> None:
-    """RC-69: it would heart-beat on, commit through the others, and answer nobody."""
+def test_leader_with_a_hung_disk_transfers_leadership(cluster: Cluster) -> None:
+    """RC-69: otherwise it would keep sending heartbeats and committing, but never respond to clients."""
     leader = cluster.machines[0]
     leader.journal.queue.hold = True
     answers = leader.write(b"k")

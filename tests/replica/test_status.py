@@ -1,4 +1,4 @@
-"""What a node says of itself: honest about what it has not heard (RC-35)."""
+"""A node's status never claims more than the node knows (RC-35)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from tests.replica.harness import Cluster
 from tests.simulation.clock import NodeClock, World
 
 
-def test_a_node_that_never_heard_a_leader_counts_from_its_start() -> None:
+def test_contact_age_counts_from_startup_until_a_leader_is_heard() -> None:
     world = World()
     contact = LeaderContact(NodeClock(world, "n"))
     world.run_until(2.0)
@@ -24,14 +24,14 @@ def test_losing_and_finding_a_leader() -> None:
     assert (contact.age_ms(False), contact.lost_ms()) == (0, 0)
     world.run_until(3.0)
     contact.leader_known(False)
-    assert contact.lost_ms() == 1, "lost is never shown as known"
+    assert contact.lost_ms() == 1, "0 would mean that a leader is known"
     contact.leader_known(False)
     world.run_until(4.0)
     assert contact.lost_ms() == 1000
     assert contact.age_ms(False) == 3000
 
 
-def test_a_status_of_each_role() -> None:
+def test_status_of_each_role() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
@@ -48,8 +48,8 @@ def test_a_status_of_each_role() -> None:
     assert follower.last_contact_ms < 200
 
 
-def test_a_leader_that_came_back_elsewhere_says_where_it_is_now() -> None:
-    """All pods may have new addresses; the membership remembers those of the day they joined."""
+def test_restarted_leader_reports_its_new_address() -> None:
+    """Every pod may have a new address, but the membership retains the ones they joined with."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     leader.transport._hello = leader.transport.hello._replace(address="elsewhere:1")
@@ -57,7 +57,7 @@ def test_a_leader_that_came_back_elsewhere_says_where_it_is_now() -> None:
     assert status.leader_address == status.members[0].address == "elsewhere:1"
 
 
-def test_a_node_that_waits_says_for_what() -> None:
+def test_waiting_node_reports_what_it_waits_for() -> None:
     cluster = Cluster(3)
     cluster.machines[0].start()
     cluster.run(3.0)
@@ -72,7 +72,7 @@ def test_a_node_that_waits_says_for_what() -> None:
     assert "no cluster found" in joining.replica.status().reason
 
 
-def test_an_isolated_node_knows_that_it_knows_nobody() -> None:
+def test_isolated_node_reports_no_leader_and_no_connections() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     n2 = cluster.machines[2]

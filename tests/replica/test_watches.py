@@ -1,4 +1,4 @@
-"""Parked readers wake for their own key or prefix, once, and for nothing else (RC-65)."""
+"""A watcher fires once, and only for its own key or prefix (RC-65)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Calls:
         return lambda _index: self.names.append(name)
 
 
-def test_a_change_wakes_the_key_and_its_prefixes_and_nobody_else():
+def test_change_wakes_only_the_watchers_of_its_key_and_prefixes():
     watches, calls = Watches(100, 0), Calls()
     watches.watch(b"a/b", is_prefix=False, callback=calls("key"))
     watches.watch(b"a/", is_prefix=True, callback=calls("prefix"))
@@ -42,7 +42,7 @@ def test_a_watcher_is_called_once():
     assert calls.names == ["k"]
 
 
-def test_a_deleted_tree_wakes_what_is_in_it_and_what_it_is_in():
+def test_tree_delete_wakes_watchers_inside_and_above_it():
     watches, calls = Watches(100, 0), Calls()
     watches.watch(b"a/b", is_prefix=False, callback=calls("inside"))
     watches.watch(b"a/x/", is_prefix=True, callback=calls("prefix inside"))
@@ -53,7 +53,7 @@ def test_a_deleted_tree_wakes_what_is_in_it_and_what_it_is_in():
     assert sorted(calls.names) == ["around", "inside", "prefix inside"]
 
 
-def test_a_cancelled_watcher_is_not_called_even_when_it_was_concerned_already():
+def test_cancelled_watcher_is_not_called_for_an_earlier_change():
     watches, calls = Watches(100, 0), Calls()
     first = watches.watch(b"k", is_prefix=False, callback=calls("first"))
     watches.watch(b"k", is_prefix=False, callback=calls("second"))
@@ -80,7 +80,7 @@ def test_a_callback_may_watch_again():
     assert watches.count == 1
 
 
-def test_the_number_of_watchers_is_bounded():
+def test_number_of_watchers_is_limited():
     """RC-67."""
     watches = Watches(1, 0)
     watcher = watches.watch(b"k", is_prefix=False, callback=lambda _index: None)
@@ -98,8 +98,8 @@ NAMES = st.text("ab/", max_size=4).map(str.encode)
     cancelled=st.sets(st.integers(0, 19)),
     changes=st.lists(st.tuples(NAMES, st.booleans()), max_size=5),
 )
-def test_exactly_the_concerned_are_called(watched, cancelled, changes):
-    """Against the definition, for any mix of keys, prefixes and deleted trees."""
+def test_exactly_the_affected_watchers_are_called(watched, cancelled, changes):
+    """Compare with a simple model, for any mix of keys, prefixes and deleted trees."""
     watches, called = Watches(100, 0), []
     made = [
         watches.watch(
@@ -114,7 +114,7 @@ def test_exactly_the_concerned_are_called(watched, cancelled, changes):
         watches.changed(1, key, tree)
     watches.wake(99)
 
-    def concerned(watch: tuple[bytes, bool], change: tuple[bytes, bool]) -> bool:
+    def is_affected(watch: tuple[bytes, bool], change: tuple[bytes, bool]) -> bool:
         (key, is_prefix), (changed, tree) = watch, change
         if tree and key.startswith(changed):
             return True
@@ -123,13 +123,13 @@ def test_exactly_the_concerned_are_called(watched, cancelled, changes):
     expected = [
         number
         for number, watch in enumerate(watched)
-        if number not in cancelled and any(concerned(watch, change) for change in changes)
+        if number not in cancelled and any(is_affected(watch, change) for change in changes)
     ]
     assert sorted(called) == expected
     assert watches.count == len([n for n in range(len(made)) if n not in cancelled]) - len(expected)
 
 
-def test_a_watcher_hears_the_index_of_the_newest_change():
+def test_watcher_receives_the_index_of_the_latest_change():
     watches, heard = Watches(100, 0), []
     watches.watch(b"a", is_prefix=True, callback=heard.append)
     watches.changed(7, b"a1", False)
@@ -139,7 +139,7 @@ def test_a_watcher_hears_the_index_of_the_newest_change():
     assert heard == [8]
 
 
-def test_what_changed_since_is_known_for_the_newest_changes_only():
+def test_changed_since_covers_only_recent_changes():
     watches = Watches(100, 5)
     assert watches.changed_since(4, b"a") is None
     assert watches.changed_since(5, b"a") is False
@@ -155,8 +155,8 @@ def test_what_changed_since_is_known_for_the_newest_changes_only():
     assert watches.changed_since(100, b"a/") is False
 
 
-def test_the_memory_for_changes_has_a_bound_whatever_the_length_of_names():
-    """A name may have kilobytes."""
+def test_memory_for_recent_changes_is_limited_for_long_keys():
+    """A key may be several kilobytes long."""
     watches, name = Watches(100, 0), bytes(4096)
     count = RECENT_BYTES_MAX // len(name)
     for index in range(1, count + 2):
@@ -165,8 +165,8 @@ def test_the_memory_for_changes_has_a_bound_whatever_the_length_of_names():
     assert watches.changed_since(1, b"x") is False
 
 
-def test_a_change_is_noted_once_however_many_watch_it():
-    """RC-69: else each key of a batch would cost as much as there are watchers."""
+def test_change_is_recorded_once_regardless_of_the_number_of_watchers():
+    """RC-69: otherwise the cost of each key in a batch would grow with the number of watchers."""
     watches, heard = Watches(100, 0), []
     for _ in range(100):
         watches.watch(b"a/", is_prefix=True, callback=heard.append)
@@ -177,8 +177,8 @@ def test_a_change_is_noted_once_however_many_watch_it():
     assert heard == [3] * 100
 
 
-def test_who_comes_between_a_change_and_the_wake_has_seen_it():
-    """A long batch is told over several turns."""
+def test_watcher_registered_after_a_change_is_not_woken_by_it():
+    """A large batch is reported over several event-loop iterations."""
     watches, calls = Watches(100, 0), Calls()
     watches.watch(b"k", is_prefix=False, callback=calls("before"))
     gone = watches.watch(b"", is_prefix=True, callback=calls("gone"))

@@ -1,6 +1,6 @@
-"""Every bound of a receiver, and the most that a sender may put into it.
+"""The most that a sender can produce stays within each limit of the receiver.
 
-The numbers of release 0.1.0 stand here a second time, and on purpose: nodes of it refuse by them.
+The limits of release 0.1.0 are deliberately duplicated here, because its nodes still enforce them.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ from tests.replica.harness import Cluster as Replicas
 from tests.store.memory import MemoryEngine
 
 LONGEST_ID = "\N{MATHEMATICAL DOUBLE-STRUCK SMALL K}" * 64
-"""Four bytes each."""
+"""Each character takes four bytes."""
 LARGEST = 2**63 - 1
 
 
 def old_unpack(frame: bytes) -> Any:
-    """What a node of release 0.1.0 makes of a frame."""
+    """Decode a frame as a node of release 0.1.0 would."""
     assert len(frame) - HEADER_BYTES <= 8 * 1024 * 1024 + 64 * 1024
     return msgpack.unpackb(
         frame[HEADER_BYTES:], use_list=False, max_array_len=8192, max_map_len=8192, max_ext_len=0
@@ -68,8 +68,8 @@ def appended(entries: tuple[Entry, ...]) -> AppendEntries:
         st.tuples(st.integers(1, 9000), st.sampled_from((0, 1, 40, 5000, 2 << 20))), min_size=1
     )
 )
-def test_whatever_a_leader_sends_of_its_log_is_taken(runs: list[tuple[int, int]]) -> None:
-    """Runs of entries of one size, so that either bound comes first somewhere."""
+def test_every_append_that_a_leader_sends_is_accepted(runs: list[tuple[int, int]]) -> None:
+    """Runs of equally sized entries exercise both the count limit and the size limit."""
     cluster = Cluster(2)
     leader = cluster.elect(1)
     budget = 16 << 20
@@ -84,8 +84,8 @@ def test_whatever_a_leader_sends_of_its_log_is_taken(runs: list[tuple[int, int]]
         assert [decode_message(raw) for raw in unpack_frame(frame[HEADER_BYTES:])[1:]]
 
 
-def test_the_most_that_a_leader_of_release_0_1_0_sends_is_taken() -> None:
-    """1 MiB of entries, each counted as 64 bytes and what it holds."""
+def test_largest_append_of_a_0_1_0_leader_is_accepted() -> None:
+    """That is 1 MiB of entries, each counted as 64 bytes plus its data."""
     count = (1 << 20) // 64
     entries = tuple([Entry(Index(i), Term(1), EntryKind.COMMAND, b"") for i in range(1, count + 1)])
     message = appended(entries)._replace(prev=LogId(Index(0), Term(0)))
@@ -97,15 +97,15 @@ def test_the_most_that_a_leader_of_release_0_1_0_sends_is_taken() -> None:
 
 
 @pytest.mark.parametrize("count", [8191, 8192, 30_000])
-def test_any_number_of_messages_travels(count: int) -> None:
-    """A node that stood still answers all heartbeats of that time at once."""
+def test_any_number_of_messages_can_be_sent(count: int) -> None:
+    """A node that was paused replies to all the heartbeats of that period together."""
     reply = HeartbeatReply(nid(1), nid(2), Term(1), 7)
     frames = list(pack_messages([encode_message(reply)] * count))
     assert sum(number for _, number in frames) == count
     assert [len(old_unpack(frame)) - 1 for frame, _ in frames] == [number for _, number in frames]
 
 
-def test_the_largest_entry_fits_whatever_carries_it() -> None:
+def test_largest_entry_fits_in_every_message_that_carries_it() -> None:
     data = bytes(wire_limits.ENTRY_BYTES_MAX)
     entry = Entry(Index(LARGEST - 1), Term(LARGEST), EntryKind.COMMAND, data)
     old_unpack(pack_frame((framing.RAFT, encode_message(appended((entry,))))))
@@ -113,7 +113,7 @@ def test_the_largest_entry_fits_whatever_carries_it() -> None:
     assert len(data) <= log_format.ENTRY_BYTES_MAX
 
 
-def test_a_row_of_the_largest_entry_fits_a_snapshots_chunk() -> None:
+def test_row_of_the_largest_entry_fits_in_a_snapshot_chunk() -> None:
     store = Store(MemoryEngine())
     store.apply_batch([(Index(1), KvSet(b"small", bytes(250_000)))])
     command = KvSet(b"k" * 1000, b"")
@@ -130,8 +130,8 @@ def test_a_row_of_the_largest_entry_fits_a_snapshots_chunk() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_a_write_larger_than_an_entry_is_refused_at_any_node(number: int) -> None:
-    """In the log it would end every leader, one after the other."""
+def test_write_larger_than_an_entry_is_rejected_on_any_node(number: int) -> None:
+    """In the log, it would stop every leader in turn."""
     cluster = Replicas(3).found()
     cluster.led_by(0)
     answers = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX))
@@ -141,8 +141,8 @@ def test_a_write_larger_than_an_entry_is_refused_at_any_node(number: int) -> Non
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_the_largest_write_goes_through_any_node_to_all(number: int) -> None:
-    """What a client, or a restore, may store through the leader it may store through a follower."""
+def test_largest_write_is_replicated_through_any_node(number: int) -> None:
+    """Any write that the leader accepts from a client or a restore also works through a follower."""
     cluster = Replicas(3).found()
     cluster.led_by(0)
     answers = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX - 100))
@@ -152,8 +152,8 @@ def test_the_largest_write_goes_through_any_node_to_all(number: int) -> None:
     assert [machine.replica.store.count() for machine in cluster.machines] == [1, 1, 1]
 
 
-def test_a_disk_that_hangs_refuses_writes_before_its_queue_ends_the_node() -> None:
-    """Clients give up after a while, and others come in their place."""
+def test_hung_disk_rejects_writes_before_the_journal_queue_overflows() -> None:
+    """Clients time out and new ones replace them, so the queue would keep growing."""
     cluster = Replicas(1).found()
     leader = cluster.led_by(0)
     last = leader.replica.raft.log.last_index
@@ -164,8 +164,8 @@ def test_a_disk_that_hangs_refuses_writes_before_its_queue_ends_the_node() -> No
     assert leader.replica.raft.log.last_index == last
 
 
-def test_the_answers_to_a_forwarded_batch_fit_one_frame() -> None:
-    """Also of transactions that are to be done once, and of those that only write."""
+def test_response_to_a_forwarded_batch_fits_in_one_frame() -> None:
+    """This includes idempotent transactions and transactions that only write."""
     pair = KVPair(b"k", b"", 2**64 - 1, 2**40, 2**40, 2**40, "s" * 36)
     writes = Txn(tuple([TxnOp(Verb.SET, b"k", b"", 0, 0, "")] * 4096), 0, 0)
     reads = Txn((TxnOp(Verb.GET_TREE, b"", b"", 0, 0, ""),), 6 << 20, 0)
@@ -186,7 +186,7 @@ def forwarding_batch() -> int:
     return Replicas(1).settings.forward_batch_bytes_max
 
 
-def test_a_membership_that_no_other_node_takes_is_refused() -> None:
+def test_membership_too_large_for_other_nodes_is_rejected() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.run(2)
@@ -197,8 +197,8 @@ def test_a_membership_that_no_other_node_takes_is_refused() -> None:
         leader.raw.propose_membership(new)
 
 
-def test_a_follower_asks_for_no_more_than_may_wait_to_be_sent() -> None:
-    """Else the leader takes it for dead, and nobody knows what became of all those writes."""
+def test_follower_requests_no_more_than_the_send_buffer_holds() -> None:
+    """Otherwise the leader would consider it dead, and the outcome of all those writes would be unknown."""
     cluster = Replicas(3).found()
     cluster.led_by(0)
     follower = cluster.machines[1]
@@ -216,8 +216,8 @@ def test_a_follower_asks_for_no_more_than_may_wait_to_be_sent() -> None:
     assert 0 < sum(asked) * reads.read_bytes_max <= unsent_max - renewals.REQUESTS_MAX * (1 << 20)
 
 
-def test_the_other_pairs() -> None:
-    """Numbers that stand in two places, or in two units."""
+def test_related_limits_are_consistent() -> None:
+    """Check limits that are defined in two places or in two units."""
     config = RaftConfig(node_id=nid(1))
     assert config.append_entries_max <= wire_limits.ARRAY_LEN_MAX
     assert forwarding.WRITES_PER_REQUEST_MAX <= wire_limits.ARRAY_LEN_MAX

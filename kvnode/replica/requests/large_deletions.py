@@ -31,7 +31,7 @@ from kvnode.store.precompute import parts_of
 
 AHEAD_MIN: Final = 64
 AHEAD_MAX: Final = 8192
-"""Maximum distance from the end of the log to the reserved index: half of what a node accepts."""
+"""Maximum distance from the end of the log to the reserved index: under half of the retained log."""
 _S_PER_KEY: Final = 60e-6
 """Twice the time to precompute one key, measured with three nodes on one machine."""
 _RATE_MIN: Final = 100

@@ -1,4 +1,4 @@
-"""When local checks expire, without a cluster; ``test_registrar`` has them in one."""
+"""Expiry of local checks, without a cluster. ``test_registrar`` covers it in a cluster."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ CHECK = Check(
 )
 
 
-def test_a_report_counts_although_the_store_has_not_told_of_it_yet() -> None:
-    """A large batch is applied first, and what it changed is told in several turns after that."""
+def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
+    """The store applies a large batch first, and reports its changes over several later iterations."""
     now, told = 100.0, 0
     proposed: list[Command] = []
 
@@ -57,8 +57,8 @@ def test_a_report_counts_although_the_store_has_not_told_of_it_yet() -> None:
     assert [type(command) for command in proposed] == [UpdateCheck]
 
 
-def test_a_new_leader_reads_a_page_of_checks_in_each_tick() -> None:
-    """A report counts also for a check that it has not come to yet."""
+def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
+    """An update also protects a check that the scan has not reached yet."""
     now = 100.0
     expired: list[str] = []
 

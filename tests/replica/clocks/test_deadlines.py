@@ -1,4 +1,4 @@
-"""Deadlines while their heap is rebuilt."""
+"""The deadline heap stays correct while it is rebuilt."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvnode.replica.clocks import deadlines as module
 from kvnode.replica.clocks.deadlines import Deadlines
 
 
-def test_stale_places_go_a_few_at_a_time() -> None:
+def test_stale_items_are_removed_incrementally() -> None:
     deadlines = Deadlines[str]()
     for number in range(5000):
         deadlines.set(str(number), number)
@@ -23,7 +23,7 @@ def test_stale_places_go_a_few_at_a_time() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_each_key_is_due_at_its_time_meanwhile(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_are_due_on_time_during_a_rebuild(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_SPARE", 0)
     monkeypatch.setattr(module, "_MOVED", 3)
     rng, deadlines = random.Random(seed), Deadlines[str]()

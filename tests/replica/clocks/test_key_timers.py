@@ -1,4 +1,4 @@
-"""Keys that expire: never too early, not much too late, whoever leads."""
+"""Keys with a TTL expire neither early nor much too late, under any leader."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def put(key: bytes, ttl_s: float, value: bytes = b"v") -> KvPut:
 
 
 class Leader:
-    """A store, a clock, and the timers; deletions are applied at once unless ``refuse`` is set."""
+    """A store, a clock and the timers. Expiries are applied immediately unless ``refuse`` is set."""
 
     def __init__(self) -> None:
         self.now = 500.0
@@ -67,8 +67,8 @@ def leader() -> Leader:
     return Leader()
 
 
-def test_a_key_is_deleted_when_its_time_is_over_and_not_before(leader: Leader) -> None:
-    """Also when it was written between two ticks."""
+def test_key_expires_after_its_ttl_and_not_before(leader: Leader) -> None:
+    """This also holds for a key written between two ticks."""
     leader.run(1)
     leader.now += 0.04
     began = leader.now
@@ -79,7 +79,7 @@ def test_a_key_is_deleted_when_its_time_is_over_and_not_before(leader: Leader) -
     assert began + 9.999 <= when <= began + 10 + 2 * TICK_S
 
 
-def test_writing_it_anew_begins_anew(leader: Leader) -> None:
+def test_rewriting_a_key_restarts_its_ttl(leader: Leader) -> None:
     leader.apply(put(b"a", 10))
     for _ in range(5):
         leader.run(8)
@@ -92,7 +92,7 @@ def test_writing_it_anew_begins_anew(leader: Leader) -> None:
 
 
 @pytest.mark.parametrize("end", [KvSet(b"a", b"v"), KvDelete(b"a")], ids=repr)
-def test_what_ends_the_time_ends_the_clock(leader: Leader, end: Command) -> None:
+def test_removing_the_ttl_or_the_key_cancels_the_timer(leader: Leader, end: Command) -> None:
     leader.apply(put(b"a", 10))
     leader.apply(end)
     assert leader.timers.count == 0
@@ -100,8 +100,8 @@ def test_what_ends_the_time_ends_the_clock(leader: Leader, end: Command) -> None
     assert leader.gone == []
 
 
-def test_a_pause_of_the_process_is_not_counted(leader: Leader) -> None:
-    """Writes that would have renewed the key were waiting outside."""
+def test_process_pause_does_not_count_against_the_ttl(leader: Leader) -> None:
+    """Writes that would have renewed the key could not be handled during the pause."""
     leader.apply(put(b"a", 10))
     leader.run(5)
     leader.now += 3600
@@ -112,7 +112,7 @@ def test_a_pause_of_the_process_is_not_counted(leader: Leader) -> None:
     assert len(leader.gone) == 1
 
 
-def test_a_deletion_that_failed_is_proposed_again(leader: Leader) -> None:
+def test_failed_expiry_is_retried(leader: Leader) -> None:
     leader.apply(put(b"a", 2))
     leader.refuse = True
     leader.run(5)
@@ -122,7 +122,7 @@ def test_a_deletion_that_failed_is_proposed_again(leader: Leader) -> None:
     assert leader.store.get(b"a") is None
 
 
-def test_a_deletion_that_failed_does_not_harm_a_key_written_anew(leader: Leader) -> None:
+def test_failed_expiry_is_not_retried_for_a_rewritten_key(leader: Leader) -> None:
     leader.apply(put(b"a", 2))
     leader.timers.failed(((b"a", 99),))
     leader.run(1)
@@ -132,7 +132,7 @@ def test_a_deletion_that_failed_does_not_harm_a_key_written_anew(leader: Leader)
     assert leader.gone == []
 
 
-def test_a_new_leader_gives_every_key_its_time_in_full(leader: Leader) -> None:
+def test_new_leader_restarts_every_ttl(leader: Leader) -> None:
     leader.apply(*[put(b"%d" % number, 10) for number in range(3 * WALK_AT_ONCE)])
     leader.run(9)
     began = leader.now
@@ -143,7 +143,7 @@ def test_a_new_leader_gives_every_key_its_time_in_full(leader: Leader) -> None:
     assert leader.store.count() == 0
 
 
-def test_many_keys_expire_in_small_entries_and_a_bounded_number_at_once(leader: Leader) -> None:
+def test_mass_expiry_uses_small_entries_and_a_limit_per_tick(leader: Leader) -> None:
     count = 4 * EXPIRE_AT_ONCE
     leader.apply(*[put(b"%d" % number, 1) for number in range(count)])
     leader.run(1)
@@ -158,7 +158,7 @@ def test_many_keys_expire_in_small_entries_and_a_bounded_number_at_once(leader: 
 
 
 @pytest.mark.slow
-def test_the_heap_does_not_keep_what_is_gone(leader: Leader) -> None:
+def test_heap_drops_deleted_keys(leader: Leader) -> None:
     for number in range(5_000):
         leader.apply(
             put(b"a%d" % (number % 10), 1000 + number % 7), KvDelete(b"a%d" % (number % 10))
@@ -167,14 +167,14 @@ def test_the_heap_does_not_keep_what_is_gone(leader: Leader) -> None:
 
 
 @pytest.mark.slow
-def test_the_heap_does_not_keep_what_was_renewed(leader: Leader) -> None:
+def test_heap_drops_superseded_deadlines(leader: Leader) -> None:
     for number in range(5_000):
         leader.apply(put(b"a", 1000 - number % 2 * 500))
     assert len(leader.timers._deadlines._heap) < 2000
 
 
-def test_no_key_is_ever_early(leader: Leader) -> None:
-    """A thousand random writes, against plain arithmetic."""
+def test_no_key_expires_early_under_random_writes(leader: Leader) -> None:
+    """Compare a thousand random writes with a simple model of their deadlines."""
     rng = random.Random(7)
     due: dict[bytes, float] = {}
     for _ in range(1000):
@@ -207,7 +207,7 @@ def cluster() -> Cluster:
     return found
 
 
-def test_a_key_expires_on_all_nodes_whoever_wrote_it(cluster: Cluster) -> None:
+def test_key_written_through_any_node_expires_on_all_nodes(cluster: Cluster) -> None:
     cluster.ask(cluster.machines[2], put(b"a", 3))
     cluster.run(2.9)
     assert all(m.replica.store.get(b"a") is not None for m in cluster.machines)
@@ -215,7 +215,7 @@ def test_a_key_expires_on_all_nodes_whoever_wrote_it(cluster: Cluster) -> None:
     assert all(m.replica.store.get(b"a") is None for m in cluster.machines)
 
 
-def test_a_change_of_leader_begins_the_time_anew(cluster: Cluster) -> None:
+def test_leader_change_restarts_the_ttl(cluster: Cluster) -> None:
     cluster.ask(cluster.machines[0], put(b"a", 5))
     cluster.run(4)
     successor = cluster.hand_over(1)

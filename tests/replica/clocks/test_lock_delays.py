@@ -1,4 +1,4 @@
-"""How long ago sessions ended: lock-delays may be lengthened, and are never shortened (RC-62)."""
+"""Lock-delays may be extended, but are never shortened (RC-62)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SECOND = 10**9
 
 
 class Node:
-    """A store, a clock that the test sets, and the notes."""
+    """A store, a clock that the test sets, and their ``LockDelays``."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -33,8 +33,8 @@ class Node:
         first = self.store.applied_index + 1
         return self.store.apply_batch(list(enumerate(commands, first)))
 
-    def held_and_lost(self, *keys: bytes, delay_ns: int = 15 * SECOND) -> None:
-        """A session locks keys, and ends."""
+    def lock_and_destroy_session(self, *keys: bytes, delay_ns: int = 15 * SECOND) -> None:
+        """Lock the keys with a new session, and then destroy the session."""
         self.sessions += 1
         who = f"{self.sessions:08d}-0c4d-4a44-8e0e-5d6f3f1f0a77"
         self.apply(SessionCreate(who, "", "n", delay_ns, RELEASE, "", 0, (), ()))
@@ -48,33 +48,33 @@ def node() -> Node:
     return Node()
 
 
-def test_a_delay_runs_for_its_length_from_when_the_end_was_learned(node: Node) -> None:
+def test_delay_starts_when_the_node_applies_the_session_end(node: Node) -> None:
     assert not node.delays.is_running(b"a")
-    node.held_and_lost(b"a")
+    node.lock_and_destroy_session(b"a")
     for passed, running in ((0.0, True), (14.999, True), (15.0, False), (100.0, False)):
         node.now = 100.0 + passed
         assert node.delays.is_running(b"a") is running
     assert not node.delays.is_running(b"other")
 
 
-def test_each_end_has_a_time_of_its_own(node: Node) -> None:
+def test_each_session_end_has_its_own_timestamp(node: Node) -> None:
     for key in (b"a", b"b", b"c"):
-        node.held_and_lost(key)
+        node.lock_and_destroy_session(key)
         node.now += 10
     assert [node.delays.is_running(key) for key in (b"a", b"b", b"c")] == [False, False, True]
 
 
-def test_a_minute_is_the_longest(node: Node) -> None:
-    node.held_and_lost(b"a", delay_ns=3600 * SECOND)
+def test_longest_delay_is_one_minute(node: Node) -> None:
+    node.lock_and_destroy_session(b"a", delay_ns=3600 * SECOND)
     node.now += 59.9
     assert node.delays.is_running(b"a")
     node.now += 0.1
     assert not node.delays.is_running(b"a")
 
 
-def test_a_node_that_starts_counts_from_then(node: Node) -> None:
-    """The store that it opens may hold delays of any age."""
-    node.held_and_lost(b"a")
+def test_restarted_node_counts_from_its_start(node: Node) -> None:
+    """The node cannot know the age of the delays in the store that it opens."""
+    node.lock_and_destroy_session(b"a")
     node.now += 14
     restarted = LockDelays(node.store, lambda: node.now)
     node.now += 14
@@ -84,9 +84,9 @@ def test_a_node_that_starts_counts_from_then(node: Node) -> None:
     assert not restarted.is_running(b"a")
 
 
-def test_a_node_that_was_given_a_snapshot_counts_from_then(node: Node) -> None:
+def test_node_counts_from_the_installation_of_a_snapshot(node: Node) -> None:
     source = Node()
-    source.held_and_lost(b"a")
+    source.lock_and_destroy_session(b"a")
     node.now += 30
     node.store.replace(source.store.engine)
     node.delays.restart()
@@ -96,10 +96,10 @@ def test_a_node_that_was_given_a_snapshot_counts_from_then(node: Node) -> None:
     assert not node.delays.is_running(b"a")
 
 
-def test_what_is_over_for_certain_may_be_forgotten(node: Node) -> None:
-    node.held_and_lost(b"a")
+def test_elapsed_delays_can_be_reaped(node: Node) -> None:
+    node.lock_and_destroy_session(b"a")
     node.now += 30
-    node.held_and_lost(b"b")
+    node.lock_and_destroy_session(b"b")
     assert node.delays.over_upto() == 0
     node.now += 30.1
     first_end = node.delays.over_upto()
@@ -112,11 +112,11 @@ def test_what_is_over_for_certain_may_be_forgotten(node: Node) -> None:
     assert not node.delays.is_running(b"b")
 
 
-def test_after_the_marks_are_forgotten_a_later_end_is_still_timed(node: Node) -> None:
-    node.held_and_lost(b"a")
+def test_new_delay_is_timed_after_old_timestamps_are_dropped(node: Node) -> None:
+    node.lock_and_destroy_session(b"a")
     node.now += 100
     node.delays.over_upto()
-    node.held_and_lost(b"b")
+    node.lock_and_destroy_session(b"b")
     assert node.delays.is_running(b"b")
     assert not node.delays.is_running(b"a")
     node.now += 15
@@ -124,35 +124,35 @@ def test_after_the_marks_are_forgotten_a_later_end_is_still_timed(node: Node) ->
 
 
 @pytest.mark.slow
-def test_notes_are_bounded_and_the_oldest_are_taken_for_younger(node: Node) -> None:
+def test_timestamp_limit_extends_the_oldest_delays(node: Node) -> None:
     """RC-67."""
-    node.held_and_lost(b"first")
+    node.lock_and_destroy_session(b"first")
     for number in range(MARKS_MAX + 50):
         node.now += 0.001
-        node.held_and_lost(b"%d" % number)
+        node.lock_and_destroy_session(b"%d" % number)
     assert len(node.delays._indexes) == len(node.delays._times) == MARKS_MAX
     node.now = 100.0 + 15.0
-    assert node.delays.is_running(b"first"), "lengthened, by no more than the time of the others"
+    assert node.delays.is_running(b"first"), "extended, but only up to the next timestamp"
     node.now += 0.1
     assert not node.delays.is_running(b"first")
 
 
-# --- what the leader proposes
+# --- commands that the leader proposes
 
 
-def test_a_lock_is_stamped_with_what_it_was_judged_by_or_refused(node: Node) -> None:
-    node.held_and_lost(b"a")
+def test_lock_is_stamped_with_the_checked_index_or_rejected(node: Node) -> None:
+    node.lock_and_destroy_session(b"a")
     lock = KvLock(b"a", b"v", "x", 7)
     assert node.delays.judge(lock) == Result(False, 3)
     assert node.delays.judge(lock._replace(key=b"b")) == KvLock(b"b", b"v", "x", 7, 3)
     node.now += 15
     assert node.delays.judge(lock) == lock._replace(as_of=3)
-    assert node.delays.judge(lock._replace(as_of=99)) == lock._replace(as_of=3), "nobody else may"
+    assert node.delays.judge(lock._replace(as_of=99)) == lock._replace(as_of=3), "leader's stamp"
 
 
-def test_of_a_transaction_only_the_delayed_locks_are_told(node: Node) -> None:
-    """They are looked at before anything else."""
-    node.held_and_lost(b"a", b"b")
+def test_transaction_reports_only_its_delayed_locks(node: Node) -> None:
+    """Lock-delays are checked before any other operation."""
+    node.lock_and_destroy_session(b"a", b"b")
     txn = Txn(
         (
             TxnOp(Verb.GET, b"missing"),

@@ -1,4 +1,4 @@
-"""Members in the registry, their health, and the leader's clocks of checks, on a cluster of virtual time."""
+"""Members in the catalog, their health, and the expiry of checks, in a cluster on virtual time."""
 
 from __future__ import annotations
 
@@ -56,12 +56,12 @@ def service(node: str = "n0", **definition: int) -> Register:
     return Register(node, service=Service(node, "web", "web"), checks=(check,))
 
 
-def led(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
+def start_cluster(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
     cluster = Cluster(count, **settings).found()
     return cluster, cluster.led_by(0)
 
 
-def sound(cluster: Cluster) -> None:
+def assert_consistent(cluster: Cluster) -> None:
     for machine in cluster.machines:
         if not machine.replica.stopped:
             assert audit(machine.replica.store) == []
@@ -70,8 +70,8 @@ def sound(cluster: Cluster) -> None:
 # --- members
 
 
-def test_every_member_is_a_healthy_node_at_once() -> None:
-    """A client of a new cluster may make a session in the first moment."""
+def test_members_are_registered_as_healthy_immediately() -> None:
+    """A client of a new cluster may create a session right away."""
     cluster = Cluster(3).found()
     cluster.until(cluster.leader)
     leader = cluster.leader()
@@ -80,18 +80,18 @@ def test_every_member_is_a_healthy_node_at_once() -> None:
     nodes = registry(leader).nodes()
     assert [node.name for node in nodes] == ["n0", "n1", "n2"]
     assert len(registry(leader).instances("consul")) == 3
-    sound(cluster)
+    assert_consistent(cluster)
 
 
-def test_what_somebody_took_away_comes_back() -> None:
-    cluster, leader = led()
+def test_deleted_member_registration_is_restored() -> None:
+    cluster, leader = start_cluster()
     ask(cluster, leader, Deregister("n1"))
     cluster.until(lambda: status(leader, "n1") == "passing")
 
 
-def test_of_many_members_all_are_compared_in_turn() -> None:
-    """Those that are well, some in each round; a silent one is still noticed at once."""
-    cluster, leader = led(2 * COMPARED + 1, node_failure_s=2.0)
+def test_large_cluster_reconciles_all_members_in_rotation() -> None:
+    """Each round covers some stable members, but an unreachable one is noticed immediately."""
+    cluster, leader = start_cluster(2 * COMPARED + 1, node_failure_s=2.0)
     cluster.run(SETTLED_S + 1.0)
     last = f"n{2 * COMPARED}"
     for name in ("n1", "n17", last):
@@ -101,8 +101,8 @@ def test_of_many_members_all_are_compared_in_turn() -> None:
     cluster.until(lambda: status(leader, last) == "critical", 2.0 + 1.0 + 3 * ROUND_S)
 
 
-def test_a_node_that_somebody_registered_is_left_alone() -> None:
-    cluster, leader = led()
+def test_node_registered_by_a_client_is_left_alone() -> None:
+    cluster, leader = start_cluster()
     cluster.until(lambda: status(leader, "n1"))
     outside = Check("n9", "serfHealth", "s", "critical")
     node = registry(leader).node("n1")
@@ -112,9 +112,9 @@ def test_a_node_that_somebody_registered_is_left_alone() -> None:
     assert status(leader, "n9") == "critical"
 
 
-def test_a_short_silence_costs_nobody_a_session_and_a_long_one_does() -> None:
-    """A restart is short."""
-    cluster, leader = led(node_failure_s=5.0)
+def test_only_a_long_outage_of_a_member_invalidates_its_sessions() -> None:
+    """A restart counts as a short outage."""
+    cluster, leader = start_cluster(node_failure_s=5.0)
     ask(cluster, leader, session(ONE, "n2", "serfHealth"))
     ask(cluster, leader, session(TWO, "n2"))
     ask(cluster, leader, KvLock(b"k", b"", ONE))
@@ -137,11 +137,11 @@ def test_a_short_silence_costs_nobody_a_session_and_a_long_one_does() -> None:
     assert refused.key == b"Check 'serfHealth' is in critical state"
     machine.start()
     cluster.until(lambda: status(leader, "n2") == "passing", 10.0)
-    sound(cluster)
+    assert_consistent(cluster)
 
 
-def test_a_new_leader_gives_a_silent_member_its_time_in_full() -> None:
-    cluster, leader = led(5, node_failure_s=4.0)
+def test_new_leader_restarts_the_failure_timeout_of_a_member() -> None:
+    cluster, leader = start_cluster(5, node_failure_s=4.0)
     cluster.machines[4].kill()
     cluster.run(3.0)
     leader.kill()
@@ -153,9 +153,9 @@ def test_a_new_leader_gives_a_silent_member_its_time_in_full() -> None:
     cluster.until(lambda: status(new, "n4") == "critical", 10.0)
 
 
-def test_who_is_removed_is_deregistered_and_sessions_without_checks_go_on() -> None:
+def test_removed_member_is_deregistered_and_sessions_without_checks_survive() -> None:
     """A session without checks does not depend on a node."""
-    cluster, leader = led()
+    cluster, leader = start_cluster()
     ask(cluster, leader, session(ONE, "n2", "serfHealth"))
     ask(cluster, leader, session(TWO, "n2"))
     leader.replica.remove_member(cluster.machines[2].record.node_id, lambda _value, _error: None)
@@ -165,9 +165,9 @@ def test_who_is_removed_is_deregistered_and_sessions_without_checks_go_on() -> N
     assert store.session(TWO) is not None
 
 
-def test_who_is_removed_goes_although_a_change_of_it_is_under_way() -> None:
-    """It is a voter no more as soon as its removal is in the log, and that is registered meanwhile."""
-    cluster, leader = led()
+def test_removed_member_is_deregistered_despite_an_update_in_flight() -> None:
+    """The member stops being a voter once its removal is in the log, which updates its registration."""
+    cluster, leader = start_cluster()
     cluster.run(1.0)
     log, writes = leader.replica.raft.log, leader.journal.queue
     before = log.last_index
@@ -176,7 +176,7 @@ def test_who_is_removed_goes_although_a_change_of_it_is_under_way() -> None:
     cluster.until(lambda: log.last_index == before + 2)
     writes.release(1)
     cluster.until(lambda: log.commit_index == before + 1)
-    cluster.run(1.0)  # the leader looks for who has left: something of that one is under way
+    cluster.run(1.0)  # the leader scans for former members while that update is in flight
     writes.hold = False
     writes.release()
     cluster.until(lambda: registry(leader).node("n2") is None, 5.0)
@@ -185,9 +185,9 @@ def test_who_is_removed_goes_although_a_change_of_it_is_under_way() -> None:
 # --- checks
 
 
-def test_a_check_that_nobody_reports_expires_and_not_before_its_ttl() -> None:
+def test_check_without_updates_expires_after_its_ttl() -> None:
     """RC-61."""
-    cluster, leader = led()
+    cluster, leader = start_cluster()
     ask(cluster, leader, service(ttl_ns=2 * 10**9))
     for _ in range(5):
         cluster.run(1.5)
@@ -207,9 +207,9 @@ def test_a_check_that_nobody_reports_expires_and_not_before_its_ttl() -> None:
     assert found.modify_index == index
 
 
-def test_a_new_leader_gives_a_check_its_ttl_in_full() -> None:
+def test_new_leader_restarts_the_ttl_of_a_check() -> None:
     """RC-61."""
-    cluster, leader = led()
+    cluster, leader = start_cluster()
     ask(cluster, leader, service(ttl_ns=4 * 10**9))
     cluster.run(3.5)
     leader.kill()
@@ -221,8 +221,8 @@ def test_a_new_leader_gives_a_check_its_ttl_in_full() -> None:
     cluster.until(lambda: status(new, "n0", "c") == "critical", 5.0)
 
 
-def test_a_new_leaders_wait_for_its_first_commit_is_not_taken_from_a_report() -> None:
-    cluster, leader = led()
+def test_wait_for_the_first_commit_does_not_shorten_the_ttl_of_an_update() -> None:
+    cluster, leader = start_cluster()
     ask(cluster, leader, service(ttl_ns=5 * 10**8))
     leader.kill()
     new, other = cluster.machines[1:]
@@ -241,9 +241,9 @@ def test_a_new_leaders_wait_for_its_first_commit_is_not_taken_from_a_report() ->
     assert status(new, "n0", "c") == "critical"
 
 
-def test_nothing_expires_before_a_report_in_the_log_is_applied() -> None:
-    """A registration with a longer TTL waits for a majority while the shorter one runs out."""
-    cluster, leader = led()
+def test_check_does_not_expire_while_its_update_is_unapplied() -> None:
+    """A registration with a longer TTL is waiting for a quorum when the shorter TTL runs out."""
+    cluster, leader = start_cluster()
     ask(cluster, leader, service(ttl_ns=10**9))
     others = cluster.machines[1:]
     for machine in others:
@@ -258,9 +258,9 @@ def test_nothing_expires_before_a_report_in_the_log_is_applied() -> None:
     assert status(leader, "n0", "c") == "passing"
 
 
-def test_nothing_expires_while_its_report_waits_to_be_appended() -> None:
-    """Few writes wait for those under way, however slow the disks are."""
-    cluster, leader = led()
+def test_check_does_not_expire_while_its_update_is_queued() -> None:
+    """A few queued writes wait for those in flight, which may be slow if the disks are."""
+    cluster, leader = start_cluster()
     ask(cluster, leader, service(ttl_ns=10**9))
     cluster.run(0.9)
     for machine in cluster.machines:
@@ -274,22 +274,22 @@ def test_nothing_expires_while_its_report_waits_to_be_appended() -> None:
         machine.journal.queue.release()
     cluster.until(lambda: report.calls and all(answers.calls for answers in others))
     assert report.value.index == others[-1].value.index + 1
-    sound(cluster)
+    assert_consistent(cluster)
 
 
 def test_a_service_that_stays_critical_is_deregistered() -> None:
-    cluster, leader = led()
+    cluster, leader = start_cluster()
     ask(cluster, leader, service(ttl_ns=10**9, deregister_ns=1))
     cluster.until(lambda: status(leader, "n0", "c") == "critical")
     cluster.run(DEREGISTER_MIN_S - 2.0)
     assert registry(leader).service("n0", "web") is not None
     cluster.until(lambda: registry(leader).service("n0", "web") is None, 5.0)
-    sound(cluster)
+    assert_consistent(cluster)
 
 
 @pytest.mark.slow
-def test_a_service_that_recovers_begins_anew() -> None:
-    cluster, leader = led()
+def test_recovery_resets_the_deregistration_timer() -> None:
+    cluster, leader = start_cluster()
     ask(cluster, leader, service(ttl_ns=3600 * 10**9, deregister_ns=1))
     for seen in ("critical", "passing", "critical"):
         ask(cluster, leader, UpdateCheck("n0", "c", "ttl", seen, ""))
@@ -297,7 +297,7 @@ def test_a_service_that_recovers_begins_anew() -> None:
         assert registry(leader).service("n0", "web") is not None
 
 
-def test_deadlines_come_in_order_and_can_be_moved() -> None:
+def test_deadlines_are_due_in_order_and_can_be_changed() -> None:
     deadlines = Deadlines[bytes]()
     for number in range(3000):
         deadlines.set(b"%d" % (number % 10), number)
@@ -311,9 +311,9 @@ def test_deadlines_come_in_order_and_can_be_moved() -> None:
     assert deadlines.take_due(1e9, 100) == []
 
 
-def test_the_catalog_is_searched_a_page_in_each_round(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_catalog_is_scanned_one_page_per_round(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.replica.clocks.registrar.SWEPT", 2)
-    cluster, leader = led()
+    cluster, leader = start_cluster()
     for name in ("a", "b", "c", "d", "e", "f", "z"):
         check = Check(name, "serfHealth", "c", "passing", is_local=name in "az")
         ask(cluster, leader, Register(name, Node("", name, "10.0.0.1"), checks=(check,)))
@@ -325,9 +325,9 @@ def test_the_catalog_is_searched_a_page_in_each_round(monkeypatch: pytest.Monkey
     assert len(registry(leader).nodes()) == 8
 
 
-def test_a_newcomer_does_not_wait_for_the_next_round(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was ready before, and refused to register a service: "Missing node registration"."""
-    cluster, leader = led()
+def test_new_member_is_registered_before_the_next_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise it would be ready but reject services with "Missing node registration"."""
+    cluster, leader = start_cluster()
     monkeypatch.setattr("kvnode.replica.clocks.registrar.ROUND_S", 1000.0)
     cluster.add("n3").start()
     cluster.until(lambda: registry(leader).node("n3"))

@@ -1,4 +1,4 @@
-"""The leader's clocks of sessions: never too early, not much too late (RC-61)."""
+"""Sessions expire neither early nor much too late (RC-61)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def name(number: int) -> str:
 
 
 class Leader:
-    """A store, a clock in ticks, and the timers; an end is applied at once unless ``refuse`` is set."""
+    """A store, a ticking clock and the timers. Expiries apply immediately unless ``refuse`` is set."""
 
     def __init__(self) -> None:
         self.now = 500.0
@@ -71,8 +71,8 @@ def leader() -> Leader:
     return Leader()
 
 
-def test_a_session_ends_at_twice_its_ttl(leader: Leader) -> None:
-    """In (TTL, 2 TTL + 1 s]."""
+def test_session_expires_after_twice_its_ttl(leader: Leader) -> None:
+    """The expiry must fall within (TTL, 2 * TTL + 1 s]."""
     who = leader.create(1)
     leader.run(19.9)
     assert leader.ends == []
@@ -82,7 +82,7 @@ def test_a_session_ends_at_twice_its_ttl(leader: Leader) -> None:
     assert leader.store.session(who) is None
 
 
-def test_a_renewal_gives_the_whole_time_again(leader: Leader) -> None:
+def test_renewal_restarts_the_ttl(leader: Leader) -> None:
     who = leader.create(1)
     for _ in range(10):
         leader.run(19.0)
@@ -96,25 +96,25 @@ def test_a_renewal_gives_the_whole_time_again(leader: Leader) -> None:
     assert len(leader.ends) == 1
 
 
-def test_a_session_without_ttl_never_ends_by_itself(leader: Leader) -> None:
+def test_session_without_ttl_never_expires(leader: Leader) -> None:
     who = leader.create(1, 0.0, "n1", "serfHealth")
     leader.run(1000.0)
     assert leader.ends == []
     assert leader.timers.renew(who) is not None
 
 
-def test_a_session_that_does_not_exist_is_not_renewed(leader: Leader) -> None:
+def test_unknown_session_is_not_renewed(leader: Leader) -> None:
     assert leader.timers.renew(name(9)) is None
 
 
-def test_a_destroyed_session_is_forgotten(leader: Leader) -> None:
+def test_destroying_a_session_cancels_its_timer(leader: Leader) -> None:
     who = leader.create(1)
     leader.apply(SessionDestroy(who))
     leader.run(30.0)
     assert leader.ends == []
 
 
-def test_an_end_that_failed_is_proposed_again_until_it_is_applied(leader: Leader) -> None:
+def test_failed_expiry_is_retried_until_it_is_applied(leader: Leader) -> None:
     leader.create(1)
     leader.refuse = True
     leader.run(25.0)
@@ -127,8 +127,8 @@ def test_an_end_that_failed_is_proposed_again_until_it_is_applied(leader: Leader
     assert len(leader.ends) == count
 
 
-def test_nobody_is_promised_a_session_whose_end_is_under_way() -> None:
-    """The end may be committed at any moment; a renewal before it would have been a lie."""
+def test_renewal_is_rejected_while_the_expiry_is_in_flight() -> None:
+    """The expiry may be committed at any moment, which would break the renewal's promise."""
     leader = Leader()
     who = leader.create(1)
     leader.end = lambda session_id: leader.ends.append((leader.now, session_id))  # type: ignore[method-assign]
@@ -137,10 +137,10 @@ def test_nobody_is_promised_a_session_whose_end_is_under_way() -> None:
     assert leader.store.session(who) is not None
     assert leader.timers.renew(who) is None
     leader.timers.failed(who)
-    assert leader.timers.renew(who) is not None, "it goes on, and may be renewed again"
+    assert leader.timers.renew(who) is not None, "renewable again after a failed expiry"
 
 
-def test_a_new_leader_starts_every_clock_in_full(leader: Leader) -> None:
+def test_new_leader_restarts_every_ttl(leader: Leader) -> None:
     for number in range(3):
         leader.create(number)
     leader.run(19.0)
@@ -153,15 +153,15 @@ def test_a_new_leader_starts_every_clock_in_full(leader: Leader) -> None:
     assert len(leader.ends) == 3
 
 
-def test_a_follower_ends_nothing(leader: Leader) -> None:
+def test_follower_expires_nothing(leader: Leader) -> None:
     leader.create(1)
     leader.clock.lose()
     leader.run(100.0)
     assert leader.ends == []
 
 
-def test_a_pause_of_the_leader_is_not_counted(leader: Leader) -> None:
-    """Renewals were waiting outside meanwhile."""
+def test_leader_pause_does_not_count_against_the_ttl(leader: Leader) -> None:
+    """Renewals could not be handled during the pause."""
     leader.create(1)
     leader.run(10.0)
     leader.now += 60.0
@@ -172,8 +172,8 @@ def test_a_pause_of_the_leader_is_not_counted(leader: Leader) -> None:
     assert len(leader.ends) == 1
 
 
-def test_many_sessions_are_taken_on_a_few_at_a_time(leader: Leader) -> None:
-    """A new leader must not stand still over them; who is looked at late lives longer."""
+def test_many_sessions_are_scanned_and_expired_in_pages(leader: Leader) -> None:
+    """A new leader must not stall. Sessions that it scans later merely live longer."""
     count = 3 * WALK_AT_ONCE + 7
     for number in range(count):
         leader.create(number)
@@ -189,8 +189,10 @@ def test_many_sessions_are_taken_on_a_few_at_a_time(leader: Leader) -> None:
     assert len(leader.timers._deadlines) == 0
 
 
-def test_a_session_whose_node_left_ends_unless_it_does_not_depend_on_it(leader: Leader) -> None:
-    """docs/concepts/sessions-and-locks.md: silence ends nothing, removal does."""
+def test_removing_a_node_ends_only_the_sessions_that_depend_on_it(leader: Leader) -> None:
+    """The timers react only to removal. A critical ``serfHealth`` check is covered in
+    ``test_registrar``.
+    """
     leader.members.add("n2")
     bound = leader.create(1, 0.0, "n2", "serfHealth")
     bound_with_ttl = leader.create(2, 10.0, "n2", "serfHealth")
@@ -206,15 +208,15 @@ def test_a_session_whose_node_left_ends_unless_it_does_not_depend_on_it(leader: 
     assert leader.timers.renew(other) is not None
 
 
-def test_a_session_that_was_made_for_a_node_that_is_gone_ends_at_once(leader: Leader) -> None:
+def test_session_created_for_a_removed_node_expires_immediately(leader: Leader) -> None:
     who = leader.create(1, 0.0, "gone", "serfHealth")
     leader.run(0.1)
     assert [ended for _, ended in leader.ends] == [who]
 
 
 @pytest.mark.slow
-def test_clocks_of_sessions_that_come_and_go_do_not_pile_up(leader: Leader) -> None:
-    """RC-67: a day's TTL must not keep a place for a day."""
+def test_timers_of_destroyed_sessions_do_not_accumulate(leader: Leader) -> None:
+    """RC-67: a destroyed session with a one-day TTL must not occupy the heap for a day."""
     for number in range(5000):
         leader.create(number, 86_400.0)
         leader.apply(SessionDestroy(name(number)))
@@ -225,8 +227,8 @@ def test_clocks_of_sessions_that_come_and_go_do_not_pile_up(leader: Leader) -> N
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_session_ever_ends_before_its_time(seed: int) -> None:
-    """Whatever is made, renewed, destroyed, paused and handed over in between."""
+def test_no_session_expires_early_under_random_operations(seed: int) -> None:
+    """The operations are creates, renewals, destroys, pauses and leader changes."""
     rng = random.Random(seed)
     leader = Leader()
     promised: dict[str, float] = {}
@@ -235,14 +237,14 @@ def test_no_session_ever_ends_before_its_time(seed: int) -> None:
     apply_end = leader.timers._end
 
     def end(who: str) -> None:
-        # A renewal between two ticks counts from the one before.
+        # A renewal between two ticks counts from the earlier tick.
         if leader.now < promised[who] - 2 * TICK_S:
             early.append(who)
         apply_end(who)
 
     leader.timers._end = end
 
-    def something() -> None:
+    def random_operation() -> None:
         nonlocal handed_over
         what = rng.random()
         known = sorted(promised)
@@ -262,10 +264,10 @@ def test_no_session_ever_ends_before_its_time(seed: int) -> None:
             leader.clock.lead()
         leader.refuse = rng.random() < 0.1
 
-    leader.run(120.0, something)
+    leader.run(120.0, random_operation)
     leader.refuse = False
     leader.run(30.0)
-    assert not leader.store.sessions(), "in the end nobody renews, and all are gone"
+    assert not leader.store.sessions(), "all sessions expire once renewals stop"
     assert early == []
     assert len(leader.ends) > 10
     assert handed_over

@@ -1,6 +1,6 @@
-"""Sessions and locks in a cluster on virtual time: leaders come and go, and nobody loses time by it.
+"""Sessions and locks in a cluster on virtual time. A leader change shortens no TTL or lock-delay.
 
-RC-61 and RC-62.
+See RC-61 and RC-62.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def cluster() -> Cluster:
 
 
 def hand_over(cluster: Cluster, number: int) -> Machine:
-    """Let another machine lead."""
+    """Transfer leadership to another machine."""
     leader, successor = cluster.leader(), cluster.machines[number]
     assert leader is not None
     leader.replica.transfer_leadership(successor.record.node_id, Answers())
@@ -70,8 +70,8 @@ def hand_over(cluster: Cluster, number: int) -> Machine:
     return successor
 
 
-def sound(cluster: Cluster) -> None:
-    """Everybody who runs holds the same, and it is sound."""
+def assert_consistent(cluster: Cluster) -> None:
+    """Check that all running nodes have the same, valid state."""
     cluster.run(0.5)
     running = [m for m in cluster.machines if not m.replica.stopped]
     assert len({m.replica.store.digest for m in running}) == 1
@@ -79,11 +79,11 @@ def sound(cluster: Cluster) -> None:
         assert check(machine.replica.store) == []
 
 
-# --- the life of a session
+# --- session lifetime
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_a_session_ends_between_its_ttl_and_a_second_after_twice_that(
+def test_session_expires_between_its_ttl_and_twice_its_ttl_plus_a_second(
     cluster: Cluster, number: int
 ) -> None:
     machine = cluster.machines[number]
@@ -97,11 +97,11 @@ def test_a_session_ends_between_its_ttl_and_a_second_after_twice_that(
     assert pair is not None
     assert (pair.session, pair.value) == ("", b"v")
     assert cluster.machines[0].events("session_expired")[0]["session"] == A
-    sound(cluster)
+    assert_consistent(cluster)
 
 
-def test_a_session_asked_for_while_a_cluster_is_founded_lives() -> None:
-    """Its entry may be applied together with the first membership, by which its node is judged."""
+def test_session_created_during_bootstrap_survives() -> None:
+    """Its entry may be applied in the same batch as the first membership, which defines its node."""
     cluster = Cluster(3).found()
     machine = cluster.machines[0]
     answers = machine.ask(create(A))
@@ -110,7 +110,7 @@ def test_a_session_asked_for_while_a_cluster_is_founded_lives() -> None:
     cluster.until(lambda: machine.replica.is_leader)
     for follower in cluster.machines[1:]:
         follower.journal.queue.hold = True
-    cluster.run(0.2)  # it leads, and nothing at all is committed yet
+    cluster.run(0.2)  # the node is the leader, but nothing is committed yet
     assert not answers.calls
     for follower in cluster.machines[1:]:
         follower.journal.queue.hold = False
@@ -122,7 +122,7 @@ def test_a_session_asked_for_while_a_cluster_is_founded_lives() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [0, 1])
-def test_renewals_keep_a_session_from_any_node(cluster: Cluster, number: int) -> None:
+def test_renewals_through_any_node_keep_a_session_alive(cluster: Cluster, number: int) -> None:
     machine = cluster.machines[number]
     ask(cluster, machine, create(A, node="n1", name="ç", service_checks=(("web", "ns"),)))
     last = machine.replica.raft.log.last_index
@@ -132,7 +132,7 @@ def test_renewals_keep_a_session_from_any_node(cluster: Cluster, number: int) ->
         assert session == machine.replica.store.session(A)
         assert isinstance(session, Session)
         assert (session.name, session.service_checks) == ("ç", (("web", "ns"),))
-    assert machine.replica.raft.log.last_index == last, "a renewal is no log entry"
+    assert machine.replica.raft.log.last_index == last, "a renewal writes no log entry"
     cluster.run(19.0)
     assert machine.replica.store.session(A) is not None
     cluster.run(2.0)
@@ -148,10 +148,10 @@ def test_an_unknown_session_cannot_be_renewed(cluster: Cluster, number: int) -> 
     assert isinstance(short.error, BadRequest)
 
 
-def test_a_session_made_a_moment_ago_can_be_renewed_through_a_node_that_lags(
+def test_new_session_can_be_renewed_through_a_lagging_node(
     cluster: Cluster,
 ) -> None:
-    """The answer comes from the leader, whole."""
+    """The leader's response contains the whole session."""
     ask(cluster, cluster.machines[0], create(A))
     late = cluster.machines[2]
     late.journal.queue.hold = True
@@ -161,7 +161,7 @@ def test_a_session_made_a_moment_ago_can_be_renewed_through_a_node_that_lags(
     assert session == cluster.machines[0].replica.store.session(B)
 
 
-def test_a_new_leader_starts_every_time_in_full(cluster: Cluster) -> None:
+def test_new_leader_restarts_every_ttl(cluster: Cluster) -> None:
     ask(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
     hand_over(cluster, 1)
@@ -170,10 +170,10 @@ def test_a_new_leader_starts_every_time_in_full(cluster: Cluster) -> None:
     assert cluster.machines[1].replica.store.session(A) is not None
     cluster.until(lambda: cluster.machines[1].replica.store.session(A) is None)
     assert 19.5 <= cluster.world.now - elected <= 21.0
-    sound(cluster)
+    assert_consistent(cluster)
 
 
-def test_a_restarted_cluster_starts_every_time_in_full(cluster: Cluster) -> None:
+def test_cluster_restart_restarts_every_ttl(cluster: Cluster) -> None:
     ask(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
     for machine in cluster.machines:
@@ -189,8 +189,8 @@ def test_a_restarted_cluster_starts_every_time_in_full(cluster: Cluster) -> None
     assert leader.replica.store.session(A) is None
 
 
-def test_what_a_lost_leaders_clock_says_does_not_count(cluster: Cluster) -> None:
-    """RC-61: it may go on counting, but its word is in no log."""
+def test_partitioned_leader_cannot_expire_a_session(cluster: Cluster) -> None:
+    """RC-61: its timers may keep running, but it cannot commit an expiry."""
     old = cluster.machines[0]
     ask(cluster, old, create(A))
     cluster.run(15.0)
@@ -203,11 +203,11 @@ def test_what_a_lost_leaders_clock_says_does_not_count(cluster: Cluster) -> None
     cluster.network.heal()
     cluster.run(5.0)
     assert new.replica.store.session(A) is not None
-    sound(cluster)
+    assert_consistent(cluster)
 
 
-def test_an_expiry_is_not_carried_on_to_the_next_leader(cluster: Cluster) -> None:
-    """RC-61: the next leader's clock has just begun."""
+def test_expiry_is_not_forwarded_to_the_next_leader(cluster: Cluster) -> None:
+    """RC-61: the next leader has just restarted the TTL."""
     old = cluster.machines[0]
     ask(cluster, old, create(A))
     cluster.run(0.1)
@@ -218,8 +218,8 @@ def test_an_expiry_is_not_carried_on_to_the_next_leader(cluster: Cluster) -> Non
     assert old.replica.store.session(A) is not None
 
 
-def test_a_leader_that_cannot_be_confirmed_renews_nothing(cluster: Cluster) -> None:
-    """RC-61: others may lead by now."""
+def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
+    """RC-61: another node may be the leader by now."""
     old = cluster.machines[0]
     ask(cluster, old, create(A))
     cluster.isolate(old)
@@ -232,7 +232,7 @@ def test_a_leader_that_cannot_be_confirmed_renews_nothing(cluster: Cluster) -> N
 
 
 def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
-    """Up to seven seconds."""
+    """It waits for up to seven seconds."""
     ask(cluster, cluster.machines[0], create(A, node="n1"))
     cluster.machines[0].kill()
     waiting = [renew(cluster.machines[number], A) for number in (1, 2)]
@@ -242,7 +242,7 @@ def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
         assert isinstance(answers.value, Session)
 
 
-def test_without_a_leader_a_renewal_says_so_in_the_end(cluster: Cluster) -> None:
+def test_renewal_without_a_leader_eventually_fails_with_no_leader(cluster: Cluster) -> None:
     cluster.machines[0].kill()
     cluster.machines[1].kill()
     began = cluster.world.now
@@ -253,7 +253,7 @@ def test_without_a_leader_a_renewal_says_so_in_the_end(cluster: Cluster) -> None
     assert 6.9 <= cluster.world.now - began <= 8.0
 
 
-def test_a_renewal_that_a_busy_leader_cannot_answer_does_not_blame_its_absence(
+def test_renewal_at_a_busy_leader_fails_with_timeout(
     cluster: Cluster,
 ) -> None:
     leader = cluster.machines[0]
@@ -290,7 +290,7 @@ def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
     assert follower.replica.renewals.count == 0
 
 
-def test_renewals_are_bounded(cluster: Cluster) -> None:
+def test_pending_renewals_are_limited(cluster: Cluster) -> None:
     """RC-67."""
     small = Cluster(1, waiting_requests_max=3).found()
     machine = small.machines[0]
@@ -299,8 +299,8 @@ def test_renewals_are_bounded(cluster: Cluster) -> None:
     assert [type(answers.error) for answers in waiting] == [*[type(None)] * 3, Overloaded]
 
 
-def test_large_sessions_are_answered_a_few_at_a_time(cluster: Cluster) -> None:
-    """What does not fit into one frame is asked for again."""
+def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
+    """Renewals that do not fit in one response are retried."""
     leader, follower = cluster.machines[:2]
     ids = [f"{number:08d}{A[8:]}" for number in range(5)]
     for who in ids:
@@ -314,7 +314,7 @@ def test_large_sessions_are_answered_a_few_at_a_time(cluster: Cluster) -> None:
     assert [answers.value.session_id for answers in waiting] == ids
 
 
-def test_a_stopping_node_leaves_no_renewal_open(cluster: Cluster) -> None:
+def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
     cluster.machines[0].kill()
     cluster.machines[1].kill()
     machine = cluster.machines[2]
@@ -331,7 +331,7 @@ def test_a_stopping_node_leaves_no_renewal_open(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     "payload", [None, [], "text", ["short"], [A, 5], [A] * (RENEWALS_PER_REQUEST_MAX + 1)]
 )
-def test_forwarded_renewals_of_the_wrong_form_are_refused(cluster: Cluster, payload: Any) -> None:
+def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: Any) -> None:
     answers, sender = Answers(), cluster.machines[2].transport.hello
     cluster.machines[0].replica.renewals.serve_renew(sender, payload, answers)
     assert answers.error is not None
@@ -343,7 +343,7 @@ def test_forwarded_renewals_of_the_wrong_form_are_refused(cluster: Cluster, payl
 @pytest.mark.parametrize(
     "item", [5, "text", [A], [A, *[None] * 10], [A, "", "", 0, 0, "", 0, [], [], "1", 1]]
 )
-def test_an_answer_that_is_no_session_fails_its_renewal_alone(cluster: Cluster, item: Any) -> None:
+def test_invalid_session_in_a_response_fails_only_its_renewal(cluster: Cluster, item: Any) -> None:
     follower = cluster.machines[1]
     good = [A, "", "n", 0, 0, "", 0, ["c"], [["s", ""]], 4, 4]
     answered: list[Any] = []
@@ -365,16 +365,16 @@ def test_an_answer_that_is_no_session_fails_its_renewal_alone(cluster: Cluster, 
     assert (third.calls, third.value, third.error) == (1, None, None)
 
 
-# --- the node that a session belongs to
+# --- sessions and their nodes
 
 
-def test_a_silent_node_ends_no_session_and_a_removed_one_does(cluster: Cluster) -> None:
-    """docs/concepts/sessions-and-locks.md: only what is certain ends a session before its time."""
+def test_session_survives_a_short_outage_of_its_node_but_not_its_removal(cluster: Cluster) -> None:
+    """The removal comes well before ``node_failure_s``, which would invalidate the session too."""
     leader = cluster.machines[0]
     ask(cluster, leader, create(A, 0.0, node="n2"))
     ask(cluster, leader, create(B, 0.0, node="n2", node_checks=()))
     cluster.machines[2].kill()
-    cluster.run(60.0)
+    cluster.run(cluster.settings.node_failure_s / 2)
     assert leader.replica.store.session(A) is not None
     removed = Answers()
     leader.replica.remove_member(cluster.machines[2].record.node_id, removed)
@@ -382,14 +382,14 @@ def test_a_silent_node_ends_no_session_and_a_removed_one_does(cluster: Cluster) 
     cluster.run(1.0)
     assert leader.replica.store.session(A) is None
     assert leader.replica.store.session(B) is not None
-    sound(cluster)
+    assert_consistent(cluster)
 
 
 # --- lock-delay
 
 
-def locked_and_lost(cluster: Cluster, delay_s: float = 15.0, behavior: int = RELEASE) -> float:
-    """A held ``k`` and was destroyed, B waits for it; returns when."""
+def start_lock_delay(cluster: Cluster, delay_s: float = 15.0, behavior: int = RELEASE) -> float:
+    """Lock ``k`` with session A, create B, and destroy A. Return the time of the destruction."""
     leader = cluster.leader()
     assert leader is not None
     ask(cluster, leader, create(A, 3600.0, delay_s, behavior=behavior))
@@ -402,26 +402,26 @@ def locked_and_lost(cluster: Cluster, delay_s: float = 15.0, behavior: int = REL
 
 @pytest.mark.parametrize("behavior", [RELEASE, DELETE])
 @pytest.mark.parametrize("number", [0, 1])
-def test_nobody_locks_a_key_during_its_lock_delay(
+def test_key_cannot_be_locked_during_its_lock_delay(
     cluster: Cluster, number: int, behavior: int
 ) -> None:
-    """Through any node, and also when the key was deleted with its session."""
-    ended = locked_and_lost(cluster, behavior=behavior)
+    """This holds through any node, and also if the key was deleted with its session."""
+    ended = start_lock_delay(cluster, behavior=behavior)
     machine = cluster.machines[number]
     last = machine.replica.raft.log.last_index
     assert ask(cluster, machine, KvLock(b"k", b"b", B)) is False
     outcome = ask(cluster, machine, Txn((TxnOp(Verb.LOCK, b"k", session=B),), 0))
     assert outcome == TxnOutcome((), (TxnError(0, TxnErrorReason.LOCK_DELAY),))
-    assert machine.replica.raft.log.last_index == last, "it is decided before the log"
+    assert machine.replica.raft.log.last_index == last, "rejected without a log entry"
     cluster.run(ended + 14.9 - cluster.world.now)
     assert ask(cluster, machine, KvLock(b"k", b"b", B)) is False
     cluster.run(0.2)
     assert ask(cluster, machine, KvLock(b"k", b"b", B)) is True
-    sound(cluster)
+    assert_consistent(cluster)
 
 
-def test_a_plain_write_needs_no_lock_and_a_clean_release_starts_no_delay(cluster: Cluster) -> None:
-    locked_and_lost(cluster)
+def test_plain_write_ignores_the_delay_and_a_release_starts_none(cluster: Cluster) -> None:
+    start_lock_delay(cluster)
     machine = cluster.machines[1]
     assert ask(cluster, machine, KvSet(b"k", b"x")) is True
     assert ask(cluster, machine, KvDelete(b"k")) is True
@@ -432,8 +432,8 @@ def test_a_plain_write_needs_no_lock_and_a_clean_release_starts_no_delay(cluster
 
 
 def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
-    """RC-62: and is not begun anew by them, since every node counts."""
-    ended = locked_and_lost(cluster)
+    """RC-62: leader changes do not restart it either, because every node tracks it."""
+    ended = start_lock_delay(cluster)
     cluster.run(5.0)
     hand_over(cluster, 1)
     assert ask(cluster, cluster.machines[1], KvLock(b"k", b"b", B)) is False
@@ -445,9 +445,9 @@ def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
     assert ask(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is True
 
 
-def test_a_lock_delay_is_lengthened_by_a_restart_and_never_shortened(cluster: Cluster) -> None:
-    """Consul forgets it."""
-    ended = locked_and_lost(cluster)
+def test_restart_extends_a_lock_delay_and_never_shortens_it(cluster: Cluster) -> None:
+    """Consul loses the lock-delay in this case."""
+    ended = start_lock_delay(cluster)
     cluster.run(10.0)
     for machine in cluster.machines:
         machine.kill()
@@ -464,12 +464,12 @@ def test_a_lock_delay_is_lengthened_by_a_restart_and_never_shortened(cluster: Cl
 
 
 def test_a_lock_delay_survives_a_snapshot() -> None:
-    """RC-62: a node that got its state whole leads afterwards."""
+    """RC-62: a node that received its state as a snapshot later becomes the leader."""
     cluster = Cluster(3, log_entries_max=10).found()
     leader, late = cluster.led_by(0), cluster.machines[2]
     cluster.run(0.1)
     cluster.isolate(late)
-    ended = locked_and_lost(cluster)
+    ended = start_lock_delay(cluster)
     for number in range(40):
         leader.write(b"%d" % number)
     cluster.until(lambda: leader.replica.raft.log.base.index > 30)
@@ -483,11 +483,11 @@ def test_a_lock_delay_survives_a_snapshot() -> None:
     assert ask(cluster, late, KvLock(b"k", b"b", B)) is False
     cluster.run(15.0)
     assert ask(cluster, late, KvLock(b"k", b"b", B)) is True
-    sound(cluster)
+    assert_consistent(cluster)
 
 
-def test_a_lock_proposed_beside_the_end_of_a_session_is_refused(cluster: Cluster) -> None:
-    """The leader judges when it proposes; the end is in its log, and not applied yet."""
+def test_lock_proposed_right_after_a_session_end_is_rejected(cluster: Cluster) -> None:
+    """The leader checks delays when it proposes the lock, while the session's end is still unapplied."""
     leader = cluster.machines[0]
     ask(cluster, leader, create(A, 3600.0))
     ask(cluster, leader, create(B, 3600.0))
@@ -500,9 +500,9 @@ def test_a_lock_proposed_beside_the_end_of_a_session_is_refused(cluster: Cluster
     assert (pair.session, pair.value) == ("", b"a")
 
 
-def test_what_a_follower_says_about_lock_delays_does_not_count(cluster: Cluster) -> None:
-    """A lock is stamped by the leader that proposes it, whatever stands in what was forwarded."""
-    locked_and_lost(cluster)
+def test_leader_ignores_the_stamp_of_a_forwarded_lock(cluster: Cluster) -> None:
+    """The leader that proposes a lock sets ``as_of``, whatever value the follower sent."""
+    start_lock_delay(cluster)
     follower = cluster.machines[1]
     assert ask(cluster, follower, KvLock(b"k", b"b", B, as_of=2**60)) is False
     cluster.run(16.0)
@@ -514,21 +514,21 @@ def test_what_a_follower_says_about_lock_delays_does_not_count(cluster: Cluster)
 
 
 @pytest.mark.slow
-def test_lock_delays_are_forgotten_when_they_are_over(cluster: Cluster) -> None:
-    locked_and_lost(cluster, 0.5)
+def test_elapsed_lock_delays_are_reaped(cluster: Cluster) -> None:
+    start_lock_delay(cluster, 0.5)
     cluster.run(0.5)
     store = cluster.machines[2].replica.store
     assert store.lock_delay(b"k") is not None
     cluster.run(65.0)
     assert store.lock_delay(b"k") is None
-    sound(cluster)
+    assert_consistent(cluster)
 
 
 # --- transactions
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_a_transaction_answers_alike_through_every_node(cluster: Cluster, number: int) -> None:
+def test_transaction_has_the_same_result_through_every_node(cluster: Cluster, number: int) -> None:
     machine = cluster.machines[number]
     ask(cluster, machine, KvSet(b"a", b"1"))
     ops = (TxnOp(Verb.SET, b"b", b"2"), TxnOp(Verb.GET_TREE, b""))
@@ -544,8 +544,8 @@ def test_a_transaction_answers_alike_through_every_node(cluster: Cluster, number
     assert failed == TxnOutcome((), (TxnError(2, TxnErrorReason.KEY_EXISTS),))
 
 
-def test_large_answers_of_forwarded_transactions_do_not_share_a_frame(cluster: Cluster) -> None:
-    """Each may fill most of one."""
+def test_large_results_of_forwarded_transactions_do_not_share_a_frame(cluster: Cluster) -> None:
+    """Each result may fill most of a frame."""
     follower = cluster.machines[1]
     for number in range(8):
         ask(cluster, follower, KvSet(b"large/%d" % number, bytes(400_000)))
@@ -555,7 +555,9 @@ def test_large_answers_of_forwarded_transactions_do_not_share_a_frame(cluster: C
         assert len(done(cluster, answers).value.pairs) == 9
 
 
-def test_a_full_disk_refuses_locks_and_sessions_and_lets_go_of_them(cluster: Cluster) -> None:
+def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
+    cluster: Cluster,
+) -> None:
     """RC-70."""
     leader = cluster.machines[0]
     ask(cluster, leader, create(A))

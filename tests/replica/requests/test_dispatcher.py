@@ -1,4 +1,4 @@
-"""A client that sends large values waits for itself, and not the others for it."""
+"""Batching and fairness: a client that writes large values delays itself, not other clients."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ LARGE = bytes(300)
 
 
 def keys(machine: Machine) -> list[bytes]:
-    """What was written, in the order of the log."""
+    """Return the written keys in log order."""
     log = machine.replica.raft.log
     entries = log.slice(log.first_index, log.last_index + 1, 1 << 30)  # type: ignore[arg-type]
     commands = [decode(entry.data) for entry in entries if entry.kind == EntryKind.COMMAND]
     return [command.key for command in commands if isinstance(command, KvSet)]
 
 
-def test_a_short_write_passes_long_ones_that_wait() -> None:
-    """The log takes long writes up to a bound; what comes next is behind these only."""
+def test_short_write_overtakes_queued_long_writes() -> None:
+    """Only a limited amount of long writes is in the log, so a new write waits only for those."""
     cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=900).found()
     leader = cluster.led_by(0)
-    cluster.run(0.5)  # what a new leader writes of its own is applied
+    cluster.run(0.5)  # apply the new leader's own writes
     long = [leader.write(b"k-%02d" % number, LARGE) for number in range(10)]
     cluster.until(lambda: keys(leader))
     short = leader.write(b"k-xx")
@@ -37,7 +37,7 @@ def test_a_short_write_passes_long_ones_that_wait() -> None:
     assert [key for key in keys(leader) if key != b"k-xx"] == [b"k-%02d" % n for n in range(10)]
 
 
-def test_a_follower_passes_short_writes_before_long_ones() -> None:
+def test_follower_forwards_short_writes_before_long_ones() -> None:
     cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=900, forward_batch_bytes_max=1)
     leader, follower = cluster.found().led_by(0), cluster.machines[1]
     long = [follower.write(b"k-%02d" % number, LARGE) for number in range(10)]
@@ -47,22 +47,22 @@ def test_a_follower_passes_short_writes_before_long_ones() -> None:
     assert keys(leader).index(b"k-xx") <= 4
 
 
-def test_long_writes_go_on_one_by_one_however_many_short_ones_there_are() -> None:
-    """Short ones alone may fill the log up to the bound."""
+def test_short_writes_do_not_starve_long_writes() -> None:
+    """Short writes alone may exceed the limit on unapplied bytes."""
     cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=1).found()
     leader = cluster.led_by(0)
     long = [leader.write(b"k-%02d" % number, LARGE) for number in range(3)]
     while not all(each.calls for each in long):
         leader.write(b"k-xx")
         cluster.run(0.0005)
-        assert len(keys(leader)) < 200, "the long ones starve"
+        assert len(keys(leader)) < 200, "the long writes are starved"
 
 
 @pytest.mark.parametrize(("operations", "value"), [(64, bytes(100)), (64, b""), (16, b"")])
-def test_a_short_write_passes_transactions_of_many_operations(
+def test_short_write_overtakes_transactions_with_many_operations(
     operations: int, value: bytes
 ) -> None:
-    """What they cost is not their length: each operation takes its time when they are applied."""
+    """Their cost depends on the number of operations, not on their size."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
@@ -76,8 +76,8 @@ def test_a_short_write_passes_transactions_of_many_operations(
 
 
 @pytest.mark.parametrize(("under_way", "waits"), [(8, True), (7, False), (300, False)])
-def test_few_writes_that_miss_a_batch_go_with_the_next(under_way: int, waits: bool) -> None:
-    """Alone they would make everybody sync and answer once more."""
+def test_stragglers_join_the_next_batch(under_way: int, waits: bool) -> None:
+    """A separate batch would cost every node another sync and reply."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
@@ -90,7 +90,7 @@ def test_few_writes_that_miss_a_batch_go_with_the_next(under_way: int, waits: bo
     cluster.until(lambda: all(each.calls for each in late))
 
 
-def test_writes_that_come_in_a_row_become_one_batch() -> None:
+def test_writes_in_consecutive_iterations_form_one_batch() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
@@ -107,7 +107,7 @@ def test_writes_that_come_in_a_row_become_one_batch() -> None:
     cluster.until(lambda: all(each.calls for each in written))
 
 
-def test_reads_that_come_during_a_round_share_the_next_one() -> None:
+def test_reads_that_arrive_during_a_round_share_the_next_one() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
@@ -121,7 +121,7 @@ def test_reads_that_come_during_a_round_share_the_next_one() -> None:
     assert leader.replica.raft._core.read_round == began + 1
 
 
-def test_long_writes_that_another_leader_cut_off_take_no_room() -> None:
+def test_truncated_long_writes_do_not_count_against_the_limit() -> None:
     cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=900).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
@@ -137,8 +137,8 @@ def test_long_writes_that_another_leader_cut_off_take_no_room() -> None:
 
 
 @pytest.mark.parametrize("consistency", [Consistency.CONSISTENT, Consistency.STALE])
-def test_reads_that_wait_together_are_answered_as_turns_have_time(consistency: Consistency) -> None:
-    """Each may have to get its key from the disk."""
+def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consistency) -> None:
+    """Each read may have to fetch its key from disk."""
     cluster = Cluster(3, reads_turn_s=0.0).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)

@@ -1,4 +1,4 @@
-"""The one hop to the leader: what goes, what comes back, what a lost answer means (RC-33, RC-58)."""
+"""Forwarding to the leader: batching, retries, and lost responses (RC-33, RC-58)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from tests.replica.harness import Answers, Cluster
 
 
 class Wire:
-    """Requests that wait for the test to answer them."""
+    """A fake transport whose requests wait until the test responds."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, str, Any, float, Done[Any]]] = []
@@ -87,7 +87,7 @@ OK = ["ok", [True, 5, 5]]
 NOT_LEADER = ["not_leader", "not the leader", "no"]
 
 
-def test_the_writes_of_a_turn_travel_together_within_a_bound_in_bytes(setup: Setup) -> None:
+def test_writes_of_one_cycle_are_batched_up_to_a_size_limit(setup: Setup) -> None:
     for size in (60, 30, 30, 200, 1):
         setup.write(bytes(size))
     setup.flush()
@@ -96,8 +96,8 @@ def test_the_writes_of_a_turn_travel_together_within_a_bound_in_bytes(setup: Set
     ]  # fmt: skip
 
 
-def test_short_writes_travel_before_long_ones_and_never_with_them(setup: Setup) -> None:
-    """A request is answered when all of its writes are: a short one would wait for the long ones."""
+def test_short_writes_are_sent_first_and_separately_from_long_ones(setup: Setup) -> None:
+    """A batch completes only when all its writes do, so a short write would wait for the long ones."""
     for size in (5000, 10, 5000, 5000, 5000, 20):
         setup.write(bytes(size))
     setup.flush()
@@ -106,7 +106,7 @@ def test_short_writes_travel_before_long_ones_and_never_with_them(setup: Setup) 
     ]  # fmt: skip
     setup.write(b"x")
     setup.flush()
-    assert setup.wire.asked.pop()[2] == [b"x"], "while long ones wait for their answers"
+    assert setup.wire.asked.pop()[2] == [b"x"], "sent while long writes are in flight"
     setup.wire.answer([OK, OK])
     setup.wire.answer([OK])
     setup.flush()
@@ -114,8 +114,8 @@ def test_short_writes_travel_before_long_ones_and_never_with_them(setup: Setup) 
     assert len(setup.pending.long_writes) == 1
 
 
-def test_a_large_deletion_travels_alone_and_takes_nobodys_place(setup: Setup) -> None:
-    """The leader may keep it for minutes."""
+def test_large_delete_is_sent_alone_and_outside_the_window(setup: Setup) -> None:
+    """The leader may defer it for minutes."""
     setup.forwarder._is_large_deletion = lambda request: request.data == b"delete"
     for _ in range(WRITE_REQUESTS_MAX):
         setup.write(b"delete")
@@ -131,7 +131,7 @@ def test_a_large_deletion_travels_alone_and_takes_nobodys_place(setup: Setup) ->
     assert setup.wire.asked[-1][2] == [b"z"]
 
 
-def test_each_write_gets_its_own_answer(setup: Setup) -> None:
+def test_each_write_gets_its_own_result(setup: Setup) -> None:
     answers = [setup.write() for _ in range(4)]
     setup.flush()
     setup.wire.answer(
@@ -148,14 +148,14 @@ def test_each_write_gets_its_own_answer(setup: Setup) -> None:
     assert [found.effect for found in answers[1:]] == ["no", "unknown", "no"]
 
 
-def test_certainly_not_appended_goes_back_in_order_before_what_came_later(setup: Setup) -> None:
+def test_unappended_writes_are_requeued_in_order_before_newer_ones(setup: Setup) -> None:
     for name in (b"a", b"b", b"c"):
         setup.write(name)
     setup.flush()
     setup.write(b"d")
     setup.wire.answer([NOT_LEADER, OK, NOT_LEADER])
     assert [request.data for request in setup.pending.writes] == [b"a", b"c", b"d"]
-    assert setup.progress == 0, "a leader that refuses at once is not asked in a hot loop"
+    assert setup.progress == 0, "a rejection must not cause a busy loop"
 
 
 @pytest.mark.parametrize(
@@ -167,7 +167,7 @@ def test_certainly_not_appended_goes_back_in_order_before_what_came_later(setup:
         NoLeader("stopping"),
     ],
 )
-def test_a_batch_that_was_certainly_not_taken_waits_again(setup: Setup, error: KvnodeError) -> None:
+def test_batch_that_had_no_effect_is_requeued(setup: Setup, error: KvnodeError) -> None:
     answers = [setup.write(), setup.write()]
     setup.flush()
     setup.wire.answer(None, error)
@@ -183,7 +183,7 @@ def test_a_batch_that_was_certainly_not_taken_waits_again(setup: Setup, error: K
         (RemoteProtocolError("?"), Timeout),
     ],
 )
-def test_a_batch_without_an_answer_has_an_unknown_outcome(
+def test_batch_without_a_response_has_an_unknown_outcome(
     setup: Setup, error: KvnodeError, kind: type[KvnodeError]
 ) -> None:
     """RC-58: it may have been appended."""
@@ -209,10 +209,8 @@ def test_a_batch_without_an_answer_has_an_unknown_outcome(
         [["ok", [b"", 5, 5]]],
     ],
 )
-def test_an_answer_of_the_wrong_form_is_an_unknown_outcome_and_nothing_worse(
-    setup: Setup, answer: Any
-) -> None:
-    """What a peer sends is never trusted."""
+def test_malformed_response_only_makes_the_outcome_unknown(setup: Setup, answer: Any) -> None:
+    """Data from a peer is never trusted."""
     answers = setup.write()
     setup.flush()
     setup.wire.answer(answer)
@@ -220,8 +218,8 @@ def test_an_answer_of_the_wrong_form_is_an_unknown_outcome_and_nothing_worse(
     assert setup.pending.count == 0
 
 
-def test_a_leader_that_does_not_answer_does_not_hold_up_the_next_one(setup: Setup) -> None:
-    """A paused leader keeps a whole window for as long as its connection stands."""
+def test_unresponsive_leader_does_not_block_its_successor(setup: Setup) -> None:
+    """A paused leader occupies a whole window for as long as its connection stays open."""
     for _ in range(WRITE_REQUESTS_MAX + 1):
         setup.write(bytes(100))
     setup.flush("old")
@@ -237,8 +235,8 @@ def test_a_leader_that_does_not_answer_does_not_hold_up_the_next_one(setup: Setu
     assert len(setup.wire.asked) == 2
 
 
-def test_reads_that_an_earlier_leader_still_has_are_asked_again(setup: Setup) -> None:
-    """RC-33: retry uses a fresh request. The old one's late answer is ignored."""
+def test_reads_sent_to_a_former_leader_are_retried(setup: Setup) -> None:
+    """RC-33: the retry is a new request, and a late response to the old one is ignored."""
     first = setup.read()
     setup.flush("old")
     second = setup.read()
@@ -256,7 +254,7 @@ def test_reads_that_an_earlier_leader_still_has_are_asked_again(setup: Setup) ->
     assert (first.value, second.value) == ("view", "view")
 
 
-def test_reads_gather_while_two_questions_are_under_way(setup: Setup) -> None:
+def test_reads_are_batched_while_two_requests_are_in_flight(setup: Setup) -> None:
     for _ in range(5):
         setup.read()
         setup.flush()
@@ -270,7 +268,7 @@ def test_reads_gather_while_two_questions_are_under_way(setup: Setup) -> None:
 @pytest.mark.parametrize(
     ("value", "error"), [("x", None), (-1, None), (True, None), (None, NotLeader())]
 )
-def test_a_read_without_a_read_index_waits_again(
+def test_read_is_requeued_if_no_read_index_arrives(
     setup: Setup, value: Any, error: KvnodeError | None
 ) -> None:
     answers = setup.read()
@@ -280,7 +278,7 @@ def test_a_read_without_a_read_index_waits_again(
     assert len(setup.pending.reads) == 1
 
 
-# -- writes that may be sent again ----------------------------------------------------------------
+# -- retryable writes -----------------------------------------------------------------------------
 
 
 def once(key: bytes = b"k", keys_max: int = 100_000) -> Idempotent:
@@ -294,8 +292,8 @@ def repeatable(setup: Setup, keys_max: int = 100_000) -> Answers:
     return answers
 
 
-def test_the_next_leader_is_asked_for_writes_that_are_executed_once(setup: Setup) -> None:
-    """The old one's host may be gone. Other writes have no second try."""
+def test_idempotent_writes_are_retried_with_the_next_leader(setup: Setup) -> None:
+    """The former leader's host may be gone. Other writes are not retried."""
     again, other = repeatable(setup), setup.write()
     setup.flush("old")
     setup.forwarder.follow(None)  # type: ignore[arg-type]
@@ -304,13 +302,13 @@ def test_the_next_leader_is_asked_for_writes_that_are_executed_once(setup: Setup
     old, new = (asked[4] for asked in setup.wire.asked)
     old(None, PeerUnreachable("silent", took_effect="unknown"))
     assert (again.calls, other.effect) == (0, "unknown")
-    assert not setup.pending.writes, "it is on its way"
+    assert not setup.pending.writes, "it is in flight"
     new([OK], None)
     assert again.value == Result(True, 5, 5)
     assert setup.pending.count == 0
 
 
-def test_a_late_result_of_an_earlier_leader_counts_and_a_late_refusal_does_not(
+def test_late_success_from_a_former_leader_counts_but_a_late_error_does_not(
     setup: Setup,
 ) -> None:
     answers = [repeatable(setup), repeatable(setup)]
@@ -318,12 +316,12 @@ def test_a_late_result_of_an_earlier_leader_counts_and_a_late_refusal_does_not(
     setup.forwarder.follow(None)  # type: ignore[arg-type]
     setup.wire.answer([OK, NOT_LEADER])
     assert [found.calls for found in answers] == [1, 0]
-    assert len(setup.pending.writes) == 2, "nothing is there twice"
+    assert len(setup.pending.writes) == 2, "no write is queued twice"
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_a_write_that_got_its_answer_late_is_not_sent_again(setup: Setup, leads: bool) -> None:
-    """By the time that there is a leader again its key may be forgotten, and newer values written."""
+def test_write_completed_by_a_late_response_is_not_resent(setup: Setup, leads: bool) -> None:
+    """By the next election its idempotency key may have expired, and newer values may have been written."""
     answers = repeatable(setup)
     setup.flush("old")
     setup.forwarder.follow(None)  # type: ignore[arg-type]
@@ -345,7 +343,7 @@ def test_a_write_that_got_its_answer_late_is_not_sent_again(setup: Setup, leads:
         ([["leadership_lost", "lost", "unknown"]], None),
     ],
 )
-def test_an_unknown_outcome_is_found_out_by_sending_again(
+def test_unknown_outcome_is_resolved_by_a_retry(
     setup: Setup, answer: Any, error: KvnodeError | None
 ) -> None:
     answers = repeatable(setup)
@@ -354,18 +352,18 @@ def test_an_unknown_outcome_is_found_out_by_sending_again(
     assert (answers.calls, len(setup.pending.writes)) == (0, 1)
     setup.flush()
     setup.wire.answer([["overloaded", "full", "no"]])
-    assert answers.effect == "unknown", "the first try may have been executed"
+    assert answers.effect == "unknown", "the first attempt may have been executed"
 
 
-def test_a_cluster_that_forgets_soon_is_not_asked_twice(setup: Setup) -> None:
+def test_write_is_not_retried_if_few_idempotency_keys_are_retained(setup: Setup) -> None:
     answers = repeatable(setup, keys_max=1000)
     setup.flush()
     setup.wire.answer(None, Timeout("late"))
     assert answers.effect == "unknown"
 
 
-def test_a_deletion_that_the_leader_gives_back_travels_alone(setup: Setup) -> None:
-    """This node was behind, and took it for a small one."""
+def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
+    """This node was lagging, and considered the delete small."""
     setup.pending.admit(WriteRequest(KvDeleteTree(b"big/"), b"delete", Answers(), 7.0))
     setup.write()
     setup.flush()
@@ -384,7 +382,7 @@ def ask(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> An
     return answers
 
 
-def test_a_write_through_a_follower_is_applied_once_and_answered() -> None:
+def test_write_through_a_follower_is_applied_once_and_completes() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     answers = cluster.machines[1].write(b"k")
@@ -394,8 +392,8 @@ def test_a_write_through_a_follower_is_applied_once_and_answered() -> None:
     assert all(machine.replica.store.count() == 1 for machine in cluster.machines)
 
 
-def test_a_write_whose_leaders_host_is_lost_is_executed_once_by_the_next_one() -> None:
-    """Whether the lost leader had committed it, or never heard of it."""
+def test_write_is_executed_once_when_the_leaders_host_is_lost() -> None:
+    """This holds whether the lost leader had committed the write or never received it."""
     for delay_s in (0.0, 0.0015, 0.003, 0.01):
         cluster = Cluster(3).found()
         cluster.led_by(0)
@@ -403,14 +401,14 @@ def test_a_write_whose_leaders_host_is_lost_is_executed_once_by_the_next_one() -
         answers = cluster.machines[1].ask(once())
         cluster.run(delay_s)
         cluster.isolate(cluster.machines[0])
-        cluster.until(lambda: answers.calls)  # noqa: B023  # called here and now
+        cluster.until(lambda: answers.calls)  # noqa: B023  # called immediately
         assert answers.value.value == 1
         assert cluster.world.now - began < cluster.settings.leader_wait_s
         assert cluster.ask(cluster.machines[2], once(b"other")) == 2
 
 
-def test_a_write_that_the_leader_does_not_answer_is_not_sent_again_and_again() -> None:
-    """Its client would wait for ever, and the log would forget that it was executed."""
+def test_write_without_a_result_is_not_retried_forever() -> None:
+    """Otherwise its client would wait forever, and its idempotency key would eventually expire."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     leader.replica.applier.loading = True
@@ -425,7 +423,7 @@ def test_a_write_that_the_leader_does_not_answer_is_not_sent_again_and_again() -
 
 
 def test_a_forwarded_write_is_not_forwarded_again() -> None:
-    """RC-59: it comes back, and whoever forwarded it decides."""
+    """RC-59: the write is returned, and the node that forwarded it decides what to do."""
     cluster = Cluster(3).found()
     cluster.led_by(0)
     answers = ask(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
@@ -437,8 +435,8 @@ def test_a_forwarded_write_is_not_forwarded_again() -> None:
     assert isinstance(reads.error, NotLeader)
 
 
-def test_one_write_that_cannot_be_taken_is_refused_alone_and_certainly() -> None:
-    """They are many clients' writes; nothing of a refused one was appended."""
+def test_invalid_write_is_rejected_without_affecting_its_batch() -> None:
+    """The writes come from different clients, and a rejected one is definitely not appended."""
     cluster = Cluster(3, command_bytes_max=1000).found()
     cluster.led_by(0)
     good = encode(KvSet(b"k", b"v"))
@@ -452,7 +450,7 @@ def test_one_write_that_cannot_be_taken_is_refused_alone_and_certainly() -> None
     assert cluster.machines[0].fatal is None
 
 
-def test_a_refused_write_is_the_callers_fault() -> None:
+def test_rejected_write_fails_with_bad_request() -> None:
     cluster = Cluster(3, command_bytes_max=1000).found()
     cluster.led_by(0)
     answers = cluster.machines[1].write(b"k", bytes(2000))
@@ -461,7 +459,7 @@ def test_a_refused_write_is_the_callers_fault() -> None:
 
 
 @pytest.mark.parametrize("payload", [None, [], "text", {}, [b"x"] * 1025])
-def test_a_batch_of_the_wrong_form_is_refused(payload: Any) -> None:
+def test_malformed_batch_is_rejected(payload: Any) -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     answers = ask(cluster, 1, 0, "write", payload)
@@ -481,8 +479,8 @@ def test_writes_held_back_by_a_transfer_reach_the_next_leader() -> None:
     assert cluster.leader() is n1
 
 
-def test_a_leader_that_falls_silent_costs_an_election_and_not_its_windows() -> None:
-    """Its process is stopped, its connections stand: nobody says that anything is wrong."""
+def test_paused_leader_delays_requests_only_until_the_election() -> None:
+    """Its process is stopped but its connections stay open, so the transport reports no error."""
     cluster = Cluster(3, forward_batch_bytes_max=100).found()
     n0 = cluster.led_by(0)
     n1 = cluster.machines[1]
@@ -503,8 +501,8 @@ def test_a_leader_that_falls_silent_costs_an_election_and_not_its_windows() -> N
     assert all(found.error is None for found in reads)
 
 
-def test_reads_that_a_silent_leader_has_are_taken_over_by_whoever_leads_next() -> None:
-    """Also when nothing else is asked, and the next leader is the asking node itself."""
+def test_reads_sent_to_a_paused_leader_move_to_its_successor() -> None:
+    """This also holds without other requests, and if the reading node itself becomes the leader."""
     cluster = Cluster(3, read_index_timeout_s=100.0).found()
     n0 = cluster.led_by(0)
     n0.clock.pause()
@@ -516,7 +514,7 @@ def test_reads_that_a_silent_leader_has_are_taken_over_by_whoever_leads_next() -
     assert answers.error is None
 
 
-def test_held_requests_fail_with_no_leader_after_the_wait() -> None:
+def test_queued_requests_fail_with_no_leader_after_the_wait() -> None:
     """Consul holds them for 7 s."""
     cluster = Cluster(3).found()
     cluster.run(0.1)
@@ -529,8 +527,8 @@ def test_held_requests_fail_with_no_leader_after_the_wait() -> None:
         assert 7.0 <= cluster.world.now - began < 7.6
 
 
-def test_a_followers_read_does_not_wait_until_the_commit_index_has_spread() -> None:
-    """Its read index comes from a round that may have gone to somebody else."""
+def test_follower_read_does_not_wait_for_the_commit_index_broadcast() -> None:
+    """Its read index comes from a round that may have involved only other followers."""
     cluster = Cluster(3, commit_spread_s=5.0, heartbeat_ms=500).found()
     leader = cluster.led_by(0)
     for number in range(6):

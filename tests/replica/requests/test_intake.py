@@ -1,4 +1,4 @@
-"""What comes in, and what is refused at the door (RC-57, RC-67, RC-70)."""
+"""Which requests are admitted and which are rejected (RC-57, RC-67, RC-70)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from tests.replica.harness import Answers, Cluster
 
 
-def test_a_node_that_is_nearly_full_refuses_sets_and_nothing_else() -> None:
-    """RC-70: reads, deletes, votes and the log's own upkeep go on, and sets come back."""
+def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
+    """RC-70: reads, deletes, votes and housekeeping continue, and writes resume once there is space."""
     cluster = Cluster(3).found()
     leader, follower, _ = (cluster.led_by(0), *cluster.machines[1:])
     kept = leader.write(b"k")
@@ -37,7 +37,7 @@ def test_a_node_that_is_nearly_full_refuses_sets_and_nothing_else() -> None:
     assert back.error is None
 
 
-def test_a_full_follower_refuses_what_comes_to_itself() -> None:
+def test_full_follower_rejects_only_its_own_clients_writes() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     follower = cluster.machines[1]
@@ -48,11 +48,11 @@ def test_a_full_follower_refuses_what_comes_to_itself() -> None:
     assert other.error is None
 
 
-def test_too_many_requests_are_refused_before_anything_is_appended() -> None:
+def test_excess_requests_are_rejected_before_they_are_appended() -> None:
     """RC-67."""
     cluster = Cluster(3, waiting_requests_max=10).found()
     leader = cluster.led_by(0)
-    # What a new leader registers of its own counts as well.
+    # The new leader's own registrations count against the limit too.
     cluster.until(lambda: not leader.replica.pending.count)
     answers = [leader.write(b"%d" % number) for number in range(15)]
     cluster.until(lambda: all(found.calls for found in answers))
@@ -62,7 +62,7 @@ def test_too_many_requests_are_refused_before_anything_is_appended() -> None:
     assert leader.replica.store.count() == 10
 
 
-def test_a_leader_without_its_quorum_bounds_what_it_holds() -> None:
+def test_leader_without_a_quorum_limits_its_pending_writes() -> None:
     """RC-67: loss of the quorum cannot exhaust memory."""
     cluster = Cluster(3, uncommitted_bytes_max=10_000).found()
     leader = cluster.led_by(0)
@@ -77,7 +77,7 @@ def test_a_leader_without_its_quorum_bounds_what_it_holds() -> None:
     assert all(found.effect == "no" for found in refused)
 
 
-def test_a_write_at_the_leader_is_never_answered_inside_the_call() -> None:
+def test_write_callback_is_never_called_synchronously() -> None:
     cluster = Cluster(1).found()
     cluster.until(lambda: cluster.leader())
     node = cluster.machines[0]

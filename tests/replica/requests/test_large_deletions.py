@@ -1,4 +1,4 @@
-"""Others' writes go on while the deletion of a large tree is prepared, and it takes effect as a whole."""
+"""Other writes continue while a large delete is precomputed, and the delete is still atomic."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.precompute import PreparedCommand, PreparedTree
 from tests.replica.harness import Answers, Cluster, Machine
-from tests.replica.state.test_applier import alike
+from tests.replica.state.test_applier import assert_identical
 from tests.store.reads import list_keys
 from tests.store.test_precompute import noting
 
@@ -26,7 +26,7 @@ SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
 
 
 def filled(*, level: int = 0, **settings: int) -> tuple[Cluster, Machine]:
-    """``level``: what all nodes understand."""
+    """Start a cluster with a large tree. ``level`` is the feature level that all nodes support."""
     settings = {"prepared_keys_min": 10, "apply_steps_max": 5, **settings}
     cluster = Cluster(3, **settings)
     for machine in cluster.machines:
@@ -34,13 +34,13 @@ def filled(*, level: int = 0, **settings: int) -> tuple[Cluster, Machine]:
     leader = cluster.found().led_by(0)
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
     cluster.until(lambda: all(answers.calls for answers in done))
-    alike(cluster)
+    assert_identical(cluster)
     return cluster, leader
 
 
 @pytest.fixture
 def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """For each deletion that was prepared, whether all of it was ready in time."""
+    """Record for each precomputed delete whether it was completely ready in time."""
     found: list[bool] = []
     real = PreparedTree._fits
     monkeypatch.setattr(
@@ -50,7 +50,7 @@ def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 
 
 def begin(cluster: Cluster, leader: Machine, asked: Machine | None = None) -> Answers:
-    """Up to where the leader's worker completes what was prepared."""
+    """Start a delete, and run until the leader's held worker has to finish the precomputation."""
     leader.worker.queue.hold = True
     answers = (asked or leader).ask(KvDeleteTree(b"big/"))
     cluster.until(lambda: leader.replica.store.prepared and len(leader.worker.queue))
@@ -63,7 +63,7 @@ def release(leader: Machine) -> None:
 
 
 @pytest.mark.parametrize("asked", [0, 1])
-def test_others_write_while_a_deletion_is_prepared(used: list[bool], asked: int) -> None:
+def test_other_writes_continue_while_a_delete_is_precomputed(used: list[bool], asked: int) -> None:
     cluster, leader = filled()
     answers = begin(cluster, leader, cluster.machines[asked])
     others = [machine.write(b"big/new") for machine in cluster.machines]
@@ -75,15 +75,15 @@ def test_others_write_while_a_deletion_is_prepared(used: list[bool], asked: int)
     assert answers.value.value is True
     assert used == [True]
     assert list_keys(leader.replica.store) == [b"other"]
-    alike(cluster)
+    assert_identical(cluster)
 
 
 @pytest.mark.parametrize("asked", [0, 1])
 @pytest.mark.parametrize("value_bytes", [1, 10_000])
-def test_others_write_while_a_transaction_replaces_a_tree(
+def test_other_writes_continue_while_a_transaction_replaces_a_tree(
     used: list[bool], asked: int, value_bytes: int
 ) -> None:
-    """However long it is: long writes take another way to the leader."""
+    """This holds for any transaction size, although long writes are forwarded differently."""
     cluster, leader = filled(level=1)
     machine = cluster.machines[asked]
     ops = (TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.SET, b"big/7", bytes(value_bytes)))
@@ -95,13 +95,15 @@ def test_others_write_while_a_transaction_replaces_a_tree(
     release(leader)
     cluster.until(lambda: answers.calls)
     assert answers.value.value.errors == ()
-    alike(cluster)
+    assert_identical(cluster)
     assert used == [True] * 3
     assert list_keys(leader.replica.store) == [b"big/7", b"other"]
 
 
 @pytest.mark.parametrize("move", [False, True])
-def test_others_write_while_a_tree_is_copied(monkeypatch: pytest.MonkeyPatch, move: bool) -> None:
+def test_other_writes_continue_while_a_tree_is_copied(
+    monkeypatch: pytest.MonkeyPatch, move: bool
+) -> None:
     used = noting(monkeypatch, PreparedCommand)
     cluster, leader = filled(level=1)
     leader.worker.queue.hold = True
@@ -111,13 +113,13 @@ def test_others_write_while_a_tree_is_copied(monkeypatch: pytest.MonkeyPatch, mo
     assert answers.calls == 0
     release(leader)
     cluster.until(lambda: answers.calls)
-    alike(cluster)
+    assert_identical(cluster)
     assert (answers.value.value, used) == (KEYS, [True] * 3)
     assert leader.replica.store.count() == 1 + (KEYS if move else 2 * KEYS)
 
 
 @pytest.mark.parametrize("end", [SessionDestroy(SESSION), Deregister("n1")])
-def test_every_node_prepares_the_end_of_a_session_or_of_a_node(
+def test_every_node_precomputes_the_removal_of_a_session_or_node(
     monkeypatch: pytest.MonkeyPatch, end: Command
 ) -> None:
     used = noting(monkeypatch, PreparedCommand)
@@ -133,13 +135,13 @@ def test_every_node_prepares_the_end_of_a_session_or_of_a_node(
     cluster.until(lambda: leader.replica.store.prepared)
     other = leader.write(b"other")
     cluster.until(lambda: answers.calls and other.calls)
-    alike(cluster)
+    assert_identical(cluster)
     assert used == [True] * 3
     assert list(leader.replica.store.sessions()) == []
 
 
-def test_a_busy_log_does_not_pass_the_chosen_place(used: list[bool]) -> None:
-    """The deletion is proposed there, and what is not ready is done in its place."""
+def test_busy_log_does_not_overshoot_the_reserved_index(used: list[bool]) -> None:
+    """The delete is proposed at that index, and any remaining work is done at apply time."""
     cluster, leader = filled()
     answers = begin(cluster, leader)
     others = []
@@ -151,11 +153,13 @@ def test_a_busy_log_does_not_pass_the_chosen_place(used: list[bool]) -> None:
     cluster.until(lambda: answers.calls and all(other.calls for other in others))
     assert used == [True]
     assert leader.replica.store.count() == len(others)
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_others_may_begin_to_write_after_a_quiet_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They do not come to the chosen place before all is ready: there they would have to wait."""
+def test_reserved_index_allows_for_writes_after_an_idle_period(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """New writes must not reach the reserved index early, because they would have to wait there."""
     monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.1)
     cluster, leader = filled()
     cluster.run(2.0)
@@ -165,10 +169,10 @@ def test_others_may_begin_to_write_after_a_quiet_time(monkeypatch: pytest.Monkey
     assert answers.calls == 0
     release(leader)
     cluster.until(lambda: answers.calls)
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_what_a_deletion_leaves_in_memory_is_freed_after_the_answer() -> None:
+def test_memory_of_a_delete_is_freed_after_the_response() -> None:
     cluster, leader = filled()
     answers = begin(cluster, leader)
     release(leader)
@@ -176,7 +180,7 @@ def test_what_a_deletion_leaves_in_memory_is_freed_after_the_answer() -> None:
     cluster.until(lambda: not any(m.replica.store.leftovers for m in cluster.machines))
 
 
-def test_a_leader_that_loses_its_office_gives_them_back() -> None:
+def test_deposed_leader_requeues_its_deferred_deletes() -> None:
     cluster, leader = filled()
     forwarded = begin(cluster, leader, cluster.machines[2])
     own = leader.ask(KvDeleteTree(b"big/"))
@@ -187,22 +191,22 @@ def test_a_leader_that_loses_its_office_gives_them_back() -> None:
     assert (forwarded.error, own.error, lost) == (None, None, [None])
     release(leader)
     cluster.until(lambda: leader.replica.store.prepared is None)
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_several_are_prepared_one_after_the_other(used: list[bool]) -> None:
+def test_several_deletes_are_precomputed_in_sequence(used: list[bool]) -> None:
     cluster, leader = filled()
     asked = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2", b"big/")]
     cluster.until(lambda: all(answers.calls for answers in asked))
     assert used == [True, True, True]
     assert leader.replica.store.count() == 0
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_a_deletion_that_cannot_be_prepared_is_proposed_all_the_same(
+def test_delete_is_proposed_even_if_its_precomputation_is_abandoned(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
-    """Something large changes meanwhile: what was prepared is given up, and nothing is filled up."""
+    """A large concurrent change invalidates the precomputation, so no empty entries are appended."""
     cluster, leader = filled()
     answers = begin(cluster, leader)
     last = leader.replica.raft.log.last_index
@@ -213,13 +217,13 @@ def test_a_deletion_that_cannot_be_prepared_is_proposed_all_the_same(
     cluster.until(lambda: answers.calls)
     assert used == []
     assert leader.replica.raft.log.last_index < last + 100
-    alike(cluster)
+    assert_identical(cluster)
 
 
 def test_empty_entries_do_not_count_as_load(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
-    """Else each deletion would put the place of the next one farther away."""
+    """Otherwise each delete would push the next one's reserved index further away."""
     monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.01)
     monkeypatch.setattr(large_deletions, "_RATE_MIN", 0)
     cluster, leader = filled()
@@ -232,10 +236,10 @@ def test_empty_entries_do_not_count_as_load(
     assert leader.replica.raft.log.last_index < last + 4 * (large_deletions.AHEAD_MIN + 10)
 
 
-def test_a_small_tree_among_many_keys_is_prepared_for_a_place_nearby(
+def test_small_tree_in_a_large_store_reserves_a_nearby_index(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
-    """By the number of all keys the place was so far away that it was deleted unprepared."""
+    """An estimate from the total key count would be too far ahead for the precomputation to be used."""
     monkeypatch.setattr(store_module.Store, "count", lambda _store: 1_000_000)
     cluster, leader = filled(prepared_keys_min=KEYS)
     done = [leader.write(b"other/%d" % number) for number in range(2 * KEYS)]
@@ -247,7 +251,7 @@ def test_a_small_tree_among_many_keys_is_prepared_for_a_place_nearby(
 def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
-    """A busy log and many other keys put the place far away."""
+    """A busy log and many other keys put the reserved index far ahead."""
     monkeypatch.setattr(large_deletions, "_S_PER_KEY", 100)
     cluster, leader = filled()
     while leader.replica.deletions._rate < 1:
@@ -257,13 +261,13 @@ def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
     assert cluster.ask(leader, KvDeleteTree(b"big/"))
     assert leader.replica.raft.log.last_index < last + 10
     assert used == []
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_what_is_ready_is_used_although_others_write_in_every_turn(
+def test_precomputation_is_used_despite_writes_in_every_cycle(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
-    """Empty entries come a few at a time, and the last ones before the writes that would pass the place."""
+    """Empty entries are appended in steps, the last one ahead of writes that would overshoot the index."""
     monkeypatch.setattr(large_deletions, "FILLED_AT_ONCE", 5)
     cluster, leader = filled()
     answers = begin(cluster, leader)
@@ -278,10 +282,10 @@ def test_what_is_ready_is_used_although_others_write_in_every_turn(
     write()
     cluster.until(lambda: answers.calls and all(other.calls for other in others))
     assert used == [True]
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_what_a_tick_appends_does_not_pass_the_chosen_place(used: list[bool]) -> None:
+def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: list[bool]) -> None:
     cluster, leader = filled()
     answers = begin(cluster, leader)
     replica = leader.replica
@@ -297,12 +301,12 @@ def test_what_a_tick_appends_does_not_pass_the_chosen_place(used: list[bool]) ->
     cluster.until(lambda: answers.calls and all(other.calls for other in others))
     assert answers.value.index == prepared.at
     assert used == [True]
-    alike(cluster)
+    assert_identical(cluster)
 
 
 @pytest.mark.parametrize("then", ["is ready", "hangs"])
-def test_the_leader_waits_for_a_follower_that_prepares_slowly(then: str) -> None:
-    """Reads through it would wait from the entry on. It does not wait for long."""
+def test_leader_waits_for_a_follower_that_precomputes_slowly(then: str) -> None:
+    """Otherwise reads on that follower would block behind the entry. The leader's wait is limited."""
     cluster, leader = filled(level=1)
     slow = cluster.machines[2]
     slow.worker.queue.hold = True
@@ -319,8 +323,8 @@ def test_the_leader_waits_for_a_follower_that_prepares_slowly(then: str) -> None
     assert answers.value.value is True
 
 
-def test_a_slow_follower_uses_what_it_has_prepared() -> None:
-    """The next deletion is announced while it has yet to apply the one before."""
+def test_slow_follower_keeps_its_precomputation() -> None:
+    """The next delete is announced before the follower has applied the previous one."""
     cluster, leader = filled(level=1)
     slow = cluster.machines[2]
     slow.journal.queue.hold = True
@@ -332,11 +336,11 @@ def test_a_slow_follower_uses_what_it_has_prepared() -> None:
     assert (prepared.prefix, prepared.is_ready) == (b"big/1", True)
     slow.journal.queue.hold = False
     slow.journal.queue.release()
-    alike(cluster)
+    assert_identical(cluster)
     assert prepared.is_due
 
 
-def test_a_forwarded_deletion_waits_alone_and_as_long_as_any() -> None:
+def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
     cluster, leader = filled(level=1)
     leader.worker.queue.hold = True
     follower = cluster.machines[1]
@@ -350,12 +354,12 @@ def test_a_forwarded_deletion_waits_alone_and_as_long_as_any() -> None:
     cluster.until(lambda: answers.calls)
     assert answers.error is None
     assert leader.replica.store.count() == len(others)
-    alike(cluster)
+    assert_identical(cluster)
 
 
 @pytest.mark.parametrize("level", [0, 1])
-def test_nobody_waits_for_a_deletion_that_a_follower_took_for_a_small_one(level: int) -> None:
-    """Its own copy of the tree is behind; and all writes of a message are answered together."""
+def test_delete_that_a_follower_considered_small_delays_no_other_write(level: int) -> None:
+    """The follower's copy of the tree is outdated, and all writes in a batch share one response."""
     cluster = Cluster(3, prepared_keys_min=10, apply_steps_max=5)
     for machine in cluster.machines:
         machine.level = level
@@ -374,12 +378,12 @@ def test_nobody_waits_for_a_deletion_that_a_follower_took_for_a_small_one(level:
     behind.journal.queue.hold = False
     behind.journal.queue.release()
     assert list_keys(leader.replica.store) == [b"other"]
-    alike(cluster)
+    assert_identical(cluster)
 
 
 @pytest.mark.parametrize(("level", "timeouts"), [(0, 1), (1, 12)])
-def test_a_deletion_whose_turn_does_not_come_says_so(level: int, timeouts: int) -> None:
-    """There is a leader, and nothing was deleted; nor is it after a peer of version 0.1.0 has given up."""
+def test_delete_that_waits_too_long_times_out_without_effect(level: int, timeouts: int) -> None:
+    """The error does not blame the leader, and nothing is deleted after a 0.1.0 peer has given up."""
     cluster, leader = filled(level=level, request_timeout_s=1)
     before = [begin(cluster, leader), leader.ask(KvDeleteTree(b"big/"))]
     began = cluster.world.now
@@ -392,33 +396,33 @@ def test_a_deletion_whose_turn_does_not_come_says_so(level: int, timeouts: int) 
     release(leader)
     cluster.until(lambda: all(answers.calls for answers in before))
     assert [answers.error for answers in before] == [None, None]
-    alike(cluster)
+    assert_identical(cluster)
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_a_tree_that_nobody_has_prepared_is_not_held_in_memory(
+def test_delete_without_precomputation_does_not_hold_the_tree_in_memory(
     used: list[bool], in_transaction: bool
 ) -> None:
-    """As when a node applies its log after a start: it would run out of memory at each one."""
+    """This happens when a node replays its log, where it could run out of memory at every start."""
     cluster, leader = filled(prepared_keys_min=10**9, unprepared_bytes_max=KEYS * 300)
     txn = Txn((TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.DELETE, b"other")), 0)
     tree = txn if in_transaction else KvDeleteTree(b"big/")
     asked = [leader.ask(KvDeleteTree(b"big/1")), leader.write(b"big/before")]
     asked += [leader.ask(tree), leader.write(b"big/after")]
     cluster.until(lambda: all(answers.calls for answers in asked))
-    alike(cluster)
+    assert_identical(cluster)
     assert used == [True] * 3
     assert list_keys(leader.replica.store) == [b"big/after"]
 
 
 @pytest.mark.parametrize(("full", "preparing"), [(0, 0), (1, 2)])
-def test_nothing_is_prepared_on_a_volume_that_is_nearly_full(
+def test_nothing_is_precomputed_on_a_nearly_full_volume(
     used: list[bool], full: int, preparing: int
 ) -> None:
-    """Its flush made RocksDB compact the whole tree once more, and that ended the node."""
+    """The flush would make RocksDB compact the whole tree again, which could fill the volume."""
     cluster, leader = filled(level=1)
     cluster.machines[full].replica.write_refusal = "the volume is nearly full"
     assert cluster.ask(leader, KvDeleteTree(b"big/"))
-    alike(cluster)
+    assert_identical(cluster)
     assert used == [True] * preparing
     assert leader.replica.store.count() == 0

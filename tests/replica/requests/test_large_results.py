@@ -1,4 +1,4 @@
-"""The outcome of a transaction that reads a large tree travels to a follower a slice in each turn."""
+"""The result of a transaction that reads a large tree is encoded and decoded in slices."""
 
 from __future__ import annotations
 
@@ -28,8 +28,10 @@ def short_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(codec, "PAIRS_AT_ONCE", SLICE)
 
 
-def test_neither_node_handles_more_than_a_slice_in_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also of several outcomes at once."""
+def test_neither_node_handles_more_than_one_slice_per_iteration(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The limit also holds with several concurrent results."""
     cluster = Cluster(3).found()
     leader, follower = cluster.led_by(0), cluster.machines[1]
     for key in KEYS:
@@ -66,8 +68,10 @@ def test_neither_node_handles_more_than_a_slice_in_a_turn(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize("records", [(), (TxnRecord(3, AnyRecord.of(Node("", "n", "10.0.0.1"))),)])
 @pytest.mark.parametrize("count", [SLICE + 1, 2 * SLICE, len(PAIRS)])
-def test_slices_make_the_same_bytes(count: int, records: tuple[TxnRecord, ...]) -> None:
-    """So every version reads them."""
+def test_sliced_encoding_produces_the_same_bytes(
+    count: int, records: tuple[TxnRecord, ...]
+) -> None:
+    """Every version can therefore decode them."""
     result = Result(TxnOutcome(PAIRS[:count], (), records), 7)
     encoded = finish(codec.encoding_result(result))
     assert encoded == codec.encode_result(result)
@@ -84,6 +88,6 @@ def test_slices_make_the_same_bytes(count: int, records: tuple[TxnRecord, ...]) 
     ],
     ids=["cut off", "no pair", "no errors", "too long"],
 )
-def test_a_mistake_behind_the_first_slice_is_found(data: bytes) -> None:
+def test_malformed_data_after_the_first_slice_is_detected(data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
         codec.decode_result((data, 7, 0))

@@ -1,4 +1,4 @@
-"""Every request is answered exactly once, and the answer says what became of it (RC-58)."""
+"""Every request completes exactly once, and its error states whether it took effect (RC-58)."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def propose(pending, index: int, term: int, request: WriteRequest) -> None:
     pending.proposed(Index(index), Term(term), request)
 
 
-def test_a_request_is_answered_once_however_often_it_is_finished(pending) -> None:
+def test_request_completes_once_however_often_it_is_finished(pending) -> None:
     request, answers = write(pending)
     pending.finish(request, DONE)
     pending.finish(request, None, NoLeader())
@@ -56,8 +56,8 @@ def test_a_request_is_answered_once_however_often_it_is_finished(pending) -> Non
     assert (pending.count, pending.bytes) == (0, 0)
 
 
-def test_a_write_whose_index_a_later_write_takes_is_answered(pending) -> None:
-    """Its entry was cut off under another leader; it may come back from elsewhere, so: unknown."""
+def test_write_whose_index_is_reused_has_an_unknown_outcome(pending) -> None:
+    """Another leader truncated its entry, but some other node may still commit it."""
     first, lost = write(pending)
     propose(pending, 12, 3, first)
     second, kept = write(pending)
@@ -69,7 +69,7 @@ def test_a_write_whose_index_a_later_write_takes_is_answered(pending) -> None:
     assert pending.count == 0
 
 
-def test_a_write_whose_place_was_committed_to_another_entry_certainly_failed(
+def test_write_has_no_effect_if_another_entry_commits_at_its_index(
     pending,
 ) -> None:
     request, answers = write(pending)
@@ -79,7 +79,7 @@ def test_a_write_whose_place_was_committed_to_another_entry_certainly_failed(
     assert answers.effect == "no"
 
 
-def test_a_snapshot_over_a_write_leaves_it_unknown(pending) -> None:
+def test_write_covered_by_a_snapshot_has_an_unknown_outcome(pending) -> None:
     request, answers = write(pending)
     propose(pending, 12, 3, request)
     later, still = write(pending)
@@ -89,7 +89,7 @@ def test_a_snapshot_over_a_write_leaves_it_unknown(pending) -> None:
     assert still.calls == 0
 
 
-def test_deadlines_say_what_is_known_by_where_the_request_is(pending) -> None:
+def test_timeout_error_depends_on_the_stage(pending) -> None:
     queued = write(pending)[1]
     waiting = read(pending)[1]
     logged, in_log = write(pending)
@@ -114,7 +114,7 @@ def test_deadlines_say_what_is_known_by_where_the_request_is(pending) -> None:
     assert pending.take_readable(Index(9)) == []
 
 
-def test_the_transport_ends_a_write_on_its_way_and_not_the_pending(pending) -> None:
+def test_sweep_leaves_forwarded_writes_to_the_transport(pending) -> None:
     """Only the transport knows whether it may have arrived."""
     request, answers = write(pending)
     pending.writes.clear()
@@ -127,34 +127,32 @@ def test_the_transport_ends_a_write_on_its_way_and_not_the_pending(pending) -> N
 
 
 @patches_classes
-def test_a_sweep_before_the_first_deadline_looks_at_nothing(pending) -> None:
-    """20,000 may wait, and it happens several times a second."""
+def test_sweep_before_the_first_deadline_visits_no_request(pending) -> None:
+    """Up to 20,000 requests may be pending, and sweeps run several times per second."""
 
-    class Stubborn(WriteRequest):
+    class Untouchable(WriteRequest):
         @property
         def deadline(self) -> float:  # type: ignore[override]
-            raise AssertionError("looked at")
+            raise AssertionError("the deadline was read")
 
         @deadline.setter
         def deadline(self, value: float) -> None: ...
 
     write(pending, 7.0)
-    request, _ = write(pending, 7.0)
-    request.__class__ = WriteRequest
-    pending._open[Stubborn(COMMAND, b"", Answers(), 0.0)] = None
+    pending._open[Untouchable(COMMAND, b"", Answers(), 0.0)] = None
     pending.sweep(6.9)
     with pytest.raises(AssertionError):
         pending.sweep(7.0)
 
 
-def test_the_earliest_deadline_is_found_anew_after_a_sweep(pending) -> None:
+def test_earliest_deadline_is_recomputed_after_a_sweep(pending) -> None:
     answers = [write(pending, deadline)[1] for deadline in (3.0, 1.0, 2.0)]
     for now, answered in ((1.0, [0, 1, 0]), (2.0, [0, 1, 1]), (3.0, [1, 1, 1])):
         pending.sweep(now)
         assert [found.calls for found in answers] == answered
 
 
-def test_what_is_put_back_waits_before_what_came_later(pending) -> None:
+def test_requeued_writes_precede_newer_ones(pending) -> None:
     first, second = write(pending)[0], write(pending)[0]
     taken = pending.take_writes()
     third = write(pending)[0]
@@ -175,7 +173,7 @@ def test_short_writes_are_taken_before_long_ones_that_came_earlier(pending) -> N
     assert pending.take_writes(1) == [long[1]]
 
 
-def test_a_long_write_that_waits_until_its_deadline_though_somebody_leads_says_why(
+def test_queued_long_write_times_out_as_overloaded_if_there_is_a_leader(
     pending,
 ) -> None:
     answers = [Answers(), Answers()]
@@ -188,7 +186,7 @@ def test_a_long_write_that_waits_until_its_deadline_though_somebody_leads_says_w
     assert not pending.has_queued
 
 
-def test_what_waits_until_its_deadline_though_somebody_leads_does_not_blame_the_leaders_absence(
+def test_queued_request_fails_with_timeout_if_there_is_a_leader(
     pending,
 ) -> None:
     answers = [write(pending, 1.0)[1], read(pending, 1.0)[1]]
@@ -197,7 +195,7 @@ def test_what_waits_until_its_deadline_though_somebody_leads_does_not_blame_the_
     assert [found.effect for found in answers] == ["no", "no"]
 
 
-def test_no_error_is_certain_for_a_write_that_may_have_been_executed_before(pending) -> None:
+def test_every_error_of_a_retried_write_has_an_unknown_outcome(pending) -> None:
     found = []
     for fail in (
         lambda request: pending.finish(request, None, Overloaded()),
@@ -213,15 +211,17 @@ def test_no_error_is_certain_for_a_write_that_may_have_been_executed_before(pend
 
 
 @pytest.mark.parametrize("reason", [int(RefusalReason.NOT_KEPT), RULES_CHANGED])
-def test_an_answer_that_hides_what_an_earlier_try_did_is_no_refusal(pending, reason: int) -> None:
-    """Whoever asked has sent it once, and would take it for a write that was not done."""
+def test_rejection_that_hides_an_earlier_attempt_has_an_unknown_outcome(
+    pending, reason: int
+) -> None:
+    """The client sent the write only once, and would conclude that it was not executed."""
     request, answers = write(pending)
     request.is_unsure = True
     pending.finish(request, Result(Refused(reason, 5), 5))
     assert answers.effect == "unknown"
 
 
-def test_an_answered_request_is_not_put_back(pending) -> None:
+def test_completed_request_is_not_requeued(pending) -> None:
     request, answers = write(pending)
     taken = pending.take_writes()
     pending.finish(request, DONE)
@@ -230,7 +230,7 @@ def test_an_answered_request_is_not_put_back(pending) -> None:
     assert answers.calls == 1
 
 
-def test_hopped_requests_go_back_and_own_ones_stay_in_order(pending) -> None:
+def test_local_only_requests_fail_and_the_others_keep_their_order(pending) -> None:
     """RC-59: one hop only."""
     own = [write(pending)[0], read(pending)[0]]
     forwarded = [write(pending, local_only=True)[1], read(pending, local_only=True)[1]]
@@ -241,16 +241,16 @@ def test_hopped_requests_go_back_and_own_ones_stay_in_order(pending) -> None:
 
 
 @patches_classes
-def test_looking_for_hopped_requests_costs_nothing_when_there_are_none(
+def test_queues_are_not_scanned_without_local_only_requests(
     pending,
 ) -> None:
-    """Without a leader each new request causes a turn; a walk over all that wait would be quadratic."""
+    """Without a leader each new request triggers a cycle, so scanning the queues would be quadratic."""
     write(pending)
     pending._keep = None  # type: ignore[assignment, method-assign]
     pending.fail_local_only(lambda: NotLeader("x"))
 
 
-def test_the_end_answers_everything_wherever_it_is(pending) -> None:
+def test_shutdown_fails_requests_in_every_stage(pending) -> None:
     logged, in_log = write(pending)
     propose(pending, 1, 1, logged)
     sent, on_the_way = write(pending)
@@ -272,8 +272,8 @@ def test_the_end_answers_everything_wherever_it_is(pending) -> None:
     assert not pending.writes
 
 
-def test_after_the_end_nothing_comes_in_and_nothing_waits(pending) -> None:
-    """A completion may ask again at once, while everything is being answered."""
+def test_no_request_is_admitted_after_shutdown(pending) -> None:
+    """A callback may submit a new request while the pending ones are being failed."""
     again: list[Exception] = []
 
     def done(_value: object, _error: object) -> None:
@@ -289,7 +289,7 @@ def test_after_the_end_nothing_comes_in_and_nothing_waits(pending) -> None:
     assert pending.count == 0
 
 
-def test_what_comes_back_after_the_end_is_answered(pending) -> None:
+def test_request_requeued_after_shutdown_fails(pending) -> None:
     request, answers = write(pending)
     taken = pending.take_writes()
     pending._closed = True
@@ -298,7 +298,7 @@ def test_what_comes_back_after_the_end_is_answered(pending) -> None:
     assert request not in pending._open
 
 
-def test_bounds_in_count_and_in_bytes(pending) -> None:
+def test_count_and_size_are_limited(pending) -> None:
     """RC-67."""
     small = PendingRequests(2, 1 << 20)
     write(small)
@@ -311,7 +311,7 @@ def test_bounds_in_count_and_in_bytes(pending) -> None:
         write(narrow)
 
 
-def test_a_completion_that_raises_hurts_nobody_else(pending) -> None:
+def test_callback_exception_does_not_affect_other_requests(pending) -> None:
     seen: list[BaseException] = []
     pending.callback_failed = seen.append
 

@@ -1,4 +1,4 @@
-"""What peers may ask: nothing they send is trusted, and only members get what is for members."""
+"""Peer requests: payloads are validated, and member-only methods are restricted to members."""
 
 from __future__ import annotations
 
@@ -38,18 +38,18 @@ def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any)
 
 @pytest.mark.parametrize("method", sorted(FOR_MEMBERS))
 @pytest.mark.parametrize("cluster_id", ["", "another"])
-def test_strangers_get_nothing_that_is_for_members(
+def test_non_members_cannot_call_member_methods(
     cluster: Cluster, method: str, cluster_id: str
 ) -> None:
     answers = ask(cluster, 0, method, None, cluster_id=cluster_id)
     assert isinstance(answers.error, NotLeader)
 
 
-def test_an_unknown_method_is_refused(cluster: Cluster) -> None:
+def test_unknown_method_is_rejected(cluster: Cluster) -> None:
     assert ask(cluster, 0, "dance", None).error is not None
 
 
-def test_everybody_may_ask_who_and_what_this_node_is(cluster: Cluster) -> None:
+def test_any_node_can_query_identity_and_status(cluster: Cluster) -> None:
     assert ask(cluster, 0, "who", None, cluster_id="").value == [False, ""]
     role, term, applied, keys = ask(cluster, 0, "pod", None, cluster_id="").value
     assert (role, keys) == ("leader", 0)
@@ -57,8 +57,8 @@ def test_everybody_may_ask_who_and_what_this_node_is(cluster: Cluster) -> None:
     assert applied > 0
 
 
-def test_a_leader_says_that_it_leads_when_a_quorum_confirms_it(cluster: Cluster) -> None:
-    """Who may set its data aside depends on it: a leader's own word would not do."""
+def test_leader_reports_leadership_only_after_quorum_confirmation(cluster: Cluster) -> None:
+    """A peer may quarantine its data because of this response, so the leader's own belief is not enough."""
     leader = cluster.machines[0].replica
     assert ask(cluster, 0, "lead", None, cluster_id="").value == leader.raft.term
     assert isinstance(ask(cluster, 1, "lead", None, cluster_id="").error, NotLeader)
@@ -68,14 +68,14 @@ def test_a_leader_says_that_it_leads_when_a_quorum_confirms_it(cluster: Cluster)
     assert ask(cluster, 0, "lead", None, cluster_id="").error is not None
 
 
-def test_a_digest_is_told_for_an_index_that_is_known(cluster: Cluster) -> None:
+def test_digest_is_returned_only_for_a_known_index(cluster: Cluster) -> None:
     applied = cluster.machines[0].replica.store.applied_index
     assert len(ask(cluster, 0, "digest", applied).value) == 32
     for index in (applied + 1, -1, "1", None, True):
-        assert ask(cluster, 0, "digest", index).value in ("", *[ask(cluster, 0, "digest", 1).value])
+        assert ask(cluster, 0, "digest", index).value == ""
 
 
-def test_members_are_told_where_others_were_heard(cluster: Cluster) -> None:
+def test_members_can_look_up_the_addresses_of_others(cluster: Cluster) -> None:
     answer = ask(cluster, 0, "where", ["n2", "nobody"]).value
     assert answer == [["n2", 1, "n2:1"]]
     for payload in (None, "n2", [1], ["n"] * 65):
@@ -86,11 +86,11 @@ def test_members_are_told_where_others_were_heard(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     "payload", [None, [], ["a", "b"], [1, 2, 3], ["", "b", "c"], ["a" * 600, "b", "c"]]
 )
-def test_a_join_of_the_wrong_form_is_refused(cluster: Cluster, method: str, payload: Any) -> None:
+def test_malformed_join_is_rejected(cluster: Cluster, method: str, payload: Any) -> None:
     assert isinstance(ask(cluster, 0, method, payload).error, KvnodeError)
 
 
-def test_a_join_is_passed_on_to_the_leader_once(cluster: Cluster) -> None:
+def test_join_is_forwarded_to_the_leader_only_once(cluster: Cluster) -> None:
     """RC-59."""
     new = {"node_id": NodeId("x"), "name": "x", "cluster_id": ""}
     answers = ask(cluster, 1, "join", ["x", "x", "x:1"], **new)
@@ -99,7 +99,7 @@ def test_a_join_is_passed_on_to_the_leader_once(cluster: Cluster) -> None:
     assert isinstance(answers.error, NotLeader)
 
 
-def test_removing_somebody_unknown_is_refused(cluster: Cluster) -> None:
+def test_removing_an_unknown_member_is_rejected(cluster: Cluster) -> None:
     for payload in ("stranger", ["stranger", 60]):
         assert isinstance(ask(cluster, 0, "remove", payload).error, MembershipRefused)
     for payload in (None, 5, [], ["n1"], ["n1", "60"], [1, 60]):
@@ -107,13 +107,11 @@ def test_removing_somebody_unknown_is_refused(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("payload", ["", None, 5, ["n1"]])
-def test_a_transfer_without_a_target_goes_to_whoever_is_best(
-    cluster: Cluster, payload: Any
-) -> None:
+def test_transfer_without_a_target_picks_another_voter(cluster: Cluster, payload: Any) -> None:
     assert ask(cluster, 0, "transfer", payload).value in ("n1", "n2")
 
 
-def test_a_stopped_node_says_so(cluster: Cluster) -> None:
+def test_stopped_node_rejects_requests(cluster: Cluster) -> None:
     cluster.machines[0].replica.stopped = True
     answers = Answers()
     cluster.machines[1].transport.request(NodeId("n0"), "who", None, 1.0, answers)

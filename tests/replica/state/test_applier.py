@@ -1,4 +1,4 @@
-"""Entries that take long to apply: others have their turn meanwhile, and what comes behind waits."""
+"""While a slow entry is applied, other work continues and later entries wait."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from tests.store.reads import list_keys
 
 @pytest.fixture(autouse=True)
 def every_batch_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The engine has the worker do a part of each, where a test can hold it."""
+    """Make the engine pass part of every batch to the worker, where a test can hold it."""
     monkeypatch.setattr(store_module, "WRITE_AT_ONCE", 0)
 
 
-def used(**settings: int) -> tuple[Cluster, Machine]:
+def start_cluster(**settings: int) -> tuple[Cluster, Machine]:
     cluster = Cluster(3, apply_steps_max=1, **settings).found()
     leader = cluster.led_by(0)
     done = [leader.write(b"big/%d" % number) for number in range(9)]
@@ -34,7 +34,7 @@ def used(**settings: int) -> tuple[Cluster, Machine]:
 
 
 def begin(cluster: Cluster, leader: Machine) -> Answers:
-    """Up to where every node has deleted a tree, and nothing of that has taken effect."""
+    """Run until every node is in the middle of deleting a tree, with no effect visible yet."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
     answers = leader.ask(KvDeleteTree(b"big/"))
@@ -48,7 +48,7 @@ def release(cluster: Cluster) -> None:
         machine.worker.queue.release()
 
 
-def alike(cluster: Cluster) -> None:
+def assert_identical(cluster: Cluster) -> None:
     indexes = lambda: {m.replica.store.applied_index for m in cluster.machines}  # noqa: E731
     cluster.until(lambda: len(indexes()) == 1)
     assert len({m.replica.store.digest for m in cluster.machines}) == 1
@@ -57,8 +57,8 @@ def alike(cluster: Cluster) -> None:
         assert machine.fatal is None
 
 
-def test_heartbeats_and_reads_of_the_state_before_go_on() -> None:
-    cluster, leader = used()
+def test_heartbeats_and_stale_reads_continue_during_a_slow_entry() -> None:
+    cluster, leader = start_cluster()
     term = leader.replica.raft.term
     answers = begin(cluster, leader)
     behind, read, stale = leader.write(b"behind"), leader.read(), Answers()
@@ -67,17 +67,17 @@ def test_heartbeats_and_reads_of_the_state_before_go_on() -> None:
     cluster.run(0.1)
     assert (leader.replica.is_leader, leader.replica.raft.term) == (True, term)
     assert (answers.calls, behind.calls, read.calls, stale.calls) == (0, 0, 0, 1)
-    assert [m.replica.store.count() for m in cluster.machines] == [9, 9, 9], "whole, until it ends"
+    assert [m.replica.store.count() for m in cluster.machines] == [9, 9, 9], "the delete is atomic"
     release(cluster)
     cluster.until(lambda: answers.calls and behind.calls and read.calls)
     assert (answers.value.value, behind.error, read.error) == (True, None, None)
     assert list_keys(leader.replica.store) == [b"behind"]
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_who_waits_for_what_is_committed_is_told_its_result_however_late() -> None:
-    """RC-58: nobody is told that the outcome is unknown when it is only late."""
-    cluster, leader = used()
+def test_committed_write_gets_its_result_however_late() -> None:
+    """RC-58: an outcome that is merely late is not reported as unknown."""
+    cluster, leader = start_cluster()
     answers = begin(cluster, leader)
     behind, read = leader.write(b"behind"), leader.read()
     cluster.run(0.5)
@@ -92,12 +92,12 @@ def test_who_waits_for_what_is_committed_is_told_its_result_however_late() -> No
     release(cluster)
     cluster.until(lambda: answers.calls and behind.calls)
     assert (answers.value.value, behind.error) == (True, None)
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_a_write_behind_few_others_is_not_refused_for_want_of_a_leader() -> None:
-    """It waits for the next ones, but not until all that is under way is applied."""
-    cluster, leader = used()
+def test_straggler_behind_a_slow_entry_does_not_fail_with_no_leader() -> None:
+    """It waits for the next batch, but not until all writes in flight have been applied."""
+    cluster, leader = start_cluster()
     answers = begin(cluster, leader)
     behind = [leader.write(b"behind") for _ in range(8)]
     cluster.run(0.5)
@@ -106,11 +106,11 @@ def test_a_write_behind_few_others_is_not_refused_for_want_of_a_leader() -> None
     release(cluster)
     cluster.until(lambda: answers.calls and late.calls and all(each.calls for each in behind))
     assert late.error is None
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_a_node_that_dies_on_the_way_applies_the_entry_again() -> None:
-    cluster, leader = used()
+def test_node_that_crashes_during_an_entry_applies_it_again() -> None:
+    cluster, leader = start_cluster()
     answers = begin(cluster, leader)
     victim = cluster.machines[1]
     victim.kill()
@@ -118,12 +118,12 @@ def test_a_node_that_dies_on_the_way_applies_the_entry_again() -> None:
     victim.start()
     assert victim.replica.store.count() == 9
     cluster.until(lambda: answers.calls and not victim.replica.store.count())
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_nothing_is_applied_while_a_snapshot_takes_the_place_of_the_store() -> None:
-    """RC-38, also for what was begun before: it may end in a restore."""
-    cluster, leader = used()
+def test_nothing_is_applied_while_a_snapshot_replaces_the_store() -> None:
+    """RC-38 also covers work that has already started, because it may end in a restore."""
+    cluster, leader = start_cluster()
     begin(cluster, leader)
     follower = cluster.machines[1].replica
     follower.applier.loading = True
@@ -134,11 +134,11 @@ def test_nothing_is_applied_while_a_snapshot_takes_the_place_of_the_store() -> N
     follower.applier.loading = False
     follower.wake()
     cluster.until(lambda: not follower.store.count())
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_a_snapshot_ends_what_was_begun_before_it() -> None:
-    cluster, leader = used()
+def test_snapshot_abandons_the_entries_in_progress() -> None:
+    cluster, leader = start_cluster()
     answers = begin(cluster, leader)
     victim = cluster.machines[1]
     cluster.isolate(victim)
@@ -158,12 +158,12 @@ def test_a_snapshot_ends_what_was_begun_before_it() -> None:
     cluster.until(lambda: not victim.replica.applier.loading)
     assert not victim.replica.applier.is_busy
     assert list_keys(victim.replica.store) == [b"after"]
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_nothing_is_prepared_before_what_is_being_applied_has_taken_effect() -> None:
-    """It would be computed on the state before, and nobody would correct it."""
-    cluster, leader = used()
+def test_precomputation_waits_for_the_entries_in_progress() -> None:
+    """Otherwise it would be computed from the previous state, and never corrected."""
+    cluster, leader = start_cluster()
     begin(cluster, leader)
     replica = leader.replica
     replica.preparer.prepare(KvDeleteTree(b"big/"), Index(replica.raft.log.last_index + 50))
@@ -174,9 +174,9 @@ def test_nothing_is_prepared_before_what_is_being_applied_has_taken_effect() -> 
     assert not replica.store.count()
 
 
-def test_what_waits_to_be_applied_is_bounded() -> None:
-    """RC-67: it is held in memory."""
-    cluster, leader = used(log_entries_max=10)
+def test_apply_backlog_is_limited() -> None:
+    """RC-67: the backlog is held in memory."""
+    cluster, leader = start_cluster(log_entries_max=10)
     answers = begin(cluster, leader)
     errors: list[KvnodeError | None] = []
     for number in range(100):
@@ -185,16 +185,16 @@ def test_what_waits_to_be_applied_is_bounded() -> None:
         )
         cluster.run(0.01)
     assert 50 < len(errors) < 90
-    assert all(isinstance(error, Overloaded) for error in errors), "certainly not appended"
+    assert all(isinstance(error, Overloaded) for error in errors), "definitely not appended"
     release(cluster)
     cluster.until(lambda: answers.calls and len(errors) == 100)
     assert errors.count(None) > 10
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_the_log_keeps_what_was_handed_over_and_is_not_applied() -> None:
-    """RC-10: a node that dies now has to apply it again."""
-    cluster, leader = used(log_entries_max=10)
+def test_entries_in_progress_are_not_compacted() -> None:
+    """RC-10: a node that crashes now has to apply them again."""
+    cluster, leader = start_cluster(log_entries_max=10)
     for machine in cluster.machines:
         machine.worker.queue.hold = True
     done = [leader.ask(KvDeleteTree(b"big/")), *[leader.write(b"behind") for _ in range(40)]]
@@ -206,11 +206,11 @@ def test_the_log_keeps_what_was_handed_over_and_is_not_applied() -> None:
         assert log.base.index <= store.applied_index
     release(cluster)
     cluster.until(lambda: all(answers.calls for answers in done))
-    alike(cluster)
+    assert_identical(cluster)
 
 
-def test_a_node_can_stop_on_the_way() -> None:
-    cluster, leader = used()
+def test_node_can_stop_in_the_middle_of_an_entry() -> None:
+    cluster, leader = start_cluster()
     begin(cluster, leader)
     stopped: list[bool] = []
     follower = cluster.machines[1]
@@ -222,9 +222,9 @@ def test_a_node_can_stop_on_the_way() -> None:
     assert follower.replica.store.count() == 9
 
 
-def test_what_is_given_up_half_way_never_takes_effect() -> None:
-    """A snapshot takes the store's place, and the worker is not done yet."""
-    cluster, leader = used()
+def test_abandoned_entry_never_takes_effect() -> None:
+    """A snapshot replaces the store before the worker has finished."""
+    cluster, leader = start_cluster()
     begin(cluster, leader)
     follower = cluster.machines[1].replica
     follower.applier.abandon()
@@ -234,10 +234,10 @@ def test_what_is_given_up_half_way_never_takes_effect() -> None:
     assert follower.store.count() == 9
 
 
-def test_short_entries_that_write_much_are_not_all_one_batch(
+def test_short_entries_that_write_many_rows_are_split_into_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A node that caught up with 256 trims of the history stood still for 0.7 s at a time."""
+    """In one batch, 256 history trims stall a node that is catching up for 0.7 s."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     sets = [TxnOp(Verb.SET, b"0/%d" % number) for number in range(400)]
@@ -254,6 +254,6 @@ def test_short_entries_that_write_much_are_not_all_one_batch(
     asked = [leader.ask(copy) for copy in copies]
     cluster.until(lambda: all(answers.calls for answers in asked))
     assert [answers.value.value for answers in asked] == [400] * 10
-    alike(cluster)
+    assert_identical(cluster)
     assert leader.replica.store.count() == 11 * 400
     assert 2 * 3 * 400 < max(sizes) < 3 * 3 * 400

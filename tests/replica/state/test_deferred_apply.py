@@ -1,4 +1,4 @@
-"""A follower applies together what came since the last tick, unless somebody waits there or looks."""
+"""A follower applies entries once per tick, unless a request or a watch needs them sooner."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def cluster() -> Cluster:
 
 
 def write(cluster: Cluster, count: int = 1) -> None:
-    """Write ``a0``, ``a1`` …, one after the other, and let everybody know that they are committed."""
+    """Write ``a0``, ``a1``, … in sequence, and wait until all nodes know that they are committed."""
     for number in range(count):
         answers = cluster.machines[0].write(b"a%d" % number)
         cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
@@ -31,7 +31,7 @@ def has(machine: Machine, key: bytes = b"a0") -> bool:
     return machine.replica.store.get(key) is not None
 
 
-def test_it_waits_for_the_next_tick_and_no_longer(cluster: Cluster) -> None:
+def test_follower_defers_entries_until_the_next_tick(cluster: Cluster) -> None:
     leader, follower, _ = cluster.machines
     write(cluster)
     log = follower.replica.raft.log
@@ -43,7 +43,7 @@ def test_it_waits_for_the_next_tick_and_no_longer(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("consistency", Consistency)
-def test_a_read_sees_everything_that_the_node_knows(
+def test_read_sees_all_entries_known_to_be_committed(
     cluster: Cluster, consistency: Consistency
 ) -> None:
     follower = cluster.machines[1]
@@ -54,7 +54,7 @@ def test_a_read_sees_everything_that_the_node_knows(
     assert seen == [True]
 
 
-def test_where_somebody_watches_it_applies_at_once(cluster: Cluster) -> None:
+def test_follower_with_a_watch_applies_immediately(cluster: Cluster) -> None:
     _, watched, other = cluster.machines
     replica = watched.replica
     for watches in (
@@ -71,15 +71,15 @@ def test_where_somebody_watches_it_applies_at_once(cluster: Cluster) -> None:
         watches.cancel(watcher)
 
 
-def test_many_entries_do_not_wait(cluster: Cluster) -> None:
-    """Applied together they would make one long turn."""
+def test_many_entries_are_not_deferred(cluster: Cluster) -> None:
+    """Applying them all together would stall the event loop."""
     follower = cluster.machines[1]
     write(cluster, LATER_MAX + 1)
     assert has(follower, b"a%d" % (LATER_MAX // 2))
 
 
-def test_a_new_leader_begins_with_all_that_it_knew(cluster: Cluster) -> None:
-    """What it sees of sessions and checks when its clocks begin is not older than it has to be."""
+def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster: Cluster) -> None:
+    """The timers must start from the newest sessions and checks that the node knows."""
     leader, follower, _ = cluster.machines
     write(cluster)
     assert not has(follower)
@@ -96,7 +96,7 @@ def test_a_new_leader_begins_with_all_that_it_knew(cluster: Cluster) -> None:
     assert begun == [True]
 
 
-def test_the_overview_of_pods_shows_no_lag_that_nobody_would_see(cluster: Cluster) -> None:
+def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: Cluster) -> None:
     write(cluster, 3)
     answers = Answers()
     cluster.machines[1].replica.pods((), answers)
@@ -104,13 +104,13 @@ def test_the_overview_of_pods_shows_no_lag_that_nobody_would_see(cluster: Cluste
     assert [row.lag for row in answers.value] == [0, 0, 0]
 
 
-def test_newer_entries_come_to_its_disk_first(cluster: Cluster) -> None:
-    """The leader waits for them."""
+def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> None:
+    """The leader is waiting for the save."""
     leader, follower, _ = cluster.machines
     many = [leader.write(b"a%d" % number) for number in range(LATER_MAX + 1)]
     follower.journal.queue.hold = True
     cluster.until(lambda: all(each.calls for each in many))
-    follower.journal.queue.release()  # now it has them, and does not know that they are committed
+    follower.journal.queue.release()  # the entries are now durable, but not known to be committed
     cluster.run(0.001)
     assert not has(follower)
     newer = leader.write(b"newer")

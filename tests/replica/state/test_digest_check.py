@@ -1,4 +1,4 @@
-"""Members that hold different data are found, and the minority stops (RC-74)."""
+"""Members with diverging data are detected, and the minority stops (RC-74)."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def start(count: int = 3, **settings: Any) -> Cluster:
     return cluster
 
 
-def told(machine: Machine, sender: Hello, payload: Any) -> Answers:
+def report_divergence(machine: Machine, sender: Hello, payload: Any) -> Answers:
     answers = Answers()
     machine.replica.comparison.serve_diverged(sender, payload, answers)
     return answers
 
 
 def diverge(machine: Machine) -> None:
-    """Its next entries give another result than the others'."""
+    """Make the machine's next entries produce a different state from the other machines'."""
     store = machine.replica.store
     meta = store._meta
     store._meta = meta._replace(digest=(meta.digest + 1) & DIGEST_MASK)
@@ -42,7 +42,7 @@ def traffic(cluster: Cluster, seconds: float = 6.0) -> None:
         cluster.run(0.2)
 
 
-def test_equal_data_is_not_talked_about() -> None:
+def test_equal_data_raises_no_alarm() -> None:
     cluster = start()
     traffic(cluster)
     for machine in cluster.machines:
@@ -51,7 +51,7 @@ def test_equal_data_is_not_talked_about() -> None:
         assert machine.replica.status().reason == ""
 
 
-def test_a_follower_that_differs_from_a_majority_stops_and_says_so() -> None:
+def test_follower_that_differs_from_the_majority_stops_with_an_error() -> None:
     cluster = start()
     wrong = cluster.machines[2]
     diverge(wrong)
@@ -72,8 +72,8 @@ def test_a_leader_that_differs_from_a_majority_stops() -> None:
     cluster.until(lambda: cluster.leader() in cluster.machines[1:])
 
 
-def test_two_who_differ_are_an_alarm_and_nobody_stops() -> None:
-    """Nobody can tell who is right."""
+def test_mismatch_without_a_majority_raises_an_alarm_and_stops_no_node() -> None:
+    """It is impossible to tell which member is correct."""
     cluster = start(2)
     diverge(cluster.machines[1])
     traffic(cluster)
@@ -99,7 +99,7 @@ def test_a_learner_does_not_make_a_majority() -> None:
     assert [machine.fatal for machine in cluster.machines] == [None] * 3
 
 
-def test_a_learner_that_differs_stops_and_has_no_vote_on_who_is_right() -> None:
+def test_diverged_learner_stops_and_does_not_count_as_a_vote() -> None:
     cluster = start(promote_stable_s=1000.0)
     new = cluster.add("n9")
     new.start()
@@ -110,7 +110,7 @@ def test_a_learner_that_differs_stops_and_has_no_vote_on_who_is_right() -> None:
     assert not any(machine.fatal for machine in cluster.machines[:3])
 
 
-def test_who_is_behind_or_away_is_not_wrong() -> None:
+def test_lagging_or_unreachable_member_is_not_a_mismatch() -> None:
     cluster = start()
     cluster.machines[2].kill()
     cluster.machines[1].worker.queue.hold = True
@@ -123,17 +123,17 @@ def test_who_is_behind_or_away_is_not_wrong() -> None:
 @pytest.mark.parametrize(
     "payload", [None, [], [1], ["1", "x"], [10**9, "x"], [-1, "x"], [2, 5], "diverged", [1, "x", 2]]
 )
-def test_only_a_leader_with_a_proper_claim_stops_anybody(payload: Any) -> None:
+def test_only_a_valid_report_from_the_leader_stops_a_node(payload: Any) -> None:
     cluster = start()
     n1 = cluster.machines[1]
     leader, follower = cluster.machines[0].transport.hello, cluster.machines[2].transport.hello
-    assert told(n1, leader, payload).calls
+    assert report_divergence(n1, leader, payload).calls
     index = n1.replica.store.applied_index
-    assert told(n1, follower, [index, "00"]).calls, "does not lead"
+    assert report_divergence(n1, follower, [index, "00"]).calls, "not the leader"
     assert n1.fatal is None
     answers = Answers()
     cluster.machines[0].transport.request(NodeId("n1"), "diverged", payload, 1.0, answers)
     cluster.until(lambda: answers.calls)
     assert n1.fatal is None
-    assert not told(n1, leader, [index, "00"]).calls
+    assert not report_divergence(n1, leader, [index, "00"]).calls
     assert isinstance(n1.fatal, StateDiverged)

@@ -1,4 +1,4 @@
-"""The window of history stays within its bounds, on every node, by the leader's settings."""
+"""The history stays within the leader's limits on every node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def fill(cluster: Cluster, machine: Machine, count: int, size: int = 1) -> None:
     assert [found.error for found in answers] == [None] * count
 
 
-def test_the_number_of_changes_is_bounded_on_every_node() -> None:
+def test_number_of_changes_is_limited_on_every_node() -> None:
     cluster, node = start(3, history_entries_max=64)
     fill(cluster, node, 300)
     cluster.run(2.0)
@@ -32,7 +32,7 @@ def test_the_number_of_changes_is_bounded_on_every_node() -> None:
         assert check(store) == []
 
 
-def test_their_bytes_are_bounded_too() -> None:
+def test_size_of_the_history_is_limited() -> None:
     cluster, node = start(history_bytes_max=100_000)
     fill(cluster, node, 10, 50_000)
     for _ in range(3):
@@ -41,22 +41,22 @@ def test_their_bytes_are_bounded_too() -> None:
         assert node.replica.store.meta.history_bytes <= 106_250
 
 
-def test_more_than_one_entry_forgets_is_forgotten_in_several() -> None:
+def test_large_trim_is_split_into_several_entries() -> None:
     cluster, node = start(history_entries_max=3000)
     fill(cluster, node, 2900)
     cluster.run(1.0)
     assert node.replica.store.meta.history_rows == 2900
     node.replica.write_refusal = "the volume is nearly full"
     cluster.run(1.0)
-    assert node.replica.store.meta.history_rows == 0, "what was deleted gives its space back"
-    assert not node.replica.store.meta.recording, "deletes leave nothing behind"
+    assert node.replica.store.meta.history_rows == 0, "the history frees its space"
+    assert not node.replica.store.meta.recording, "deletes are not recorded"
     node.replica.write_refusal = ""
     cluster.run(0.5)
     fill(cluster, node, 5, 2)
     assert node.replica.store.meta.history_rows == 5
 
 
-def test_deletes_on_a_nearly_full_volume_leave_nothing_behind() -> None:
+def test_deletes_on_a_nearly_full_volume_are_not_recorded() -> None:
     cluster, node = start()
     fill(cluster, node, 5, 1000)
     node.replica.write_refusal = "the volume is nearly full"
@@ -76,7 +76,7 @@ def test_history_is_switched_off_and_on_by_the_leaders_setting() -> None:
 
     index = node.replica.store.applied_index
     cluster.run(5.0)
-    assert node.replica.store.applied_index == index, "said once"
+    assert node.replica.store.applied_index == index, "proposed only once"
 
     node.replica.node.settings = replace(node.replica.settings, history_entries_max=9)
     cluster.run(0.5)

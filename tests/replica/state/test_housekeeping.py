@@ -1,4 +1,4 @@
-"""Compaction never passes what the engine has flushed, and memory stays bounded (RC-10, RC-39, RC-67)."""
+"""Compaction never passes the flushed index, and memory use stays limited (RC-10, RC-39, RC-67)."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ def fill(cluster: Cluster, machine: Machine, count: int, size: int = 1) -> None:
 
 
 def flushed_index(machine: Machine) -> int:
-    """What a power cut would leave of the store."""
+    """Return the applied index that would survive a power failure."""
     return Store(MemoryEngine(machine.engines._current)).applied_index
 
 
-def test_an_outgrown_log_loses_its_older_half_after_a_flush() -> None:
+def test_oversized_log_drops_its_older_half_after_a_flush() -> None:
     cluster, node = start()
     fill(cluster, node, 40)
     before = node.replica.raft.log.base.index
@@ -41,8 +41,8 @@ def test_an_outgrown_log_loses_its_older_half_after_a_flush() -> None:
     assert flushed_index(node) >= log.base.index
 
 
-def test_the_log_is_never_cut_beyond_what_the_engine_has_flushed() -> None:
-    """The target is chosen before the flush; more is applied and lost in between."""
+def test_log_is_never_compacted_beyond_the_flushed_index() -> None:
+    """The target is chosen before the flush, because entries applied after it may be lost."""
     cluster, node = start(log_entries_max=10)
     for _ in range(30):
         fill(cluster, node, 7)
@@ -56,7 +56,7 @@ def test_the_log_is_never_cut_beyond_what_the_engine_has_flushed() -> None:
     assert node.fatal is None
 
 
-def test_a_log_of_few_but_large_entries_is_compacted_by_its_bytes() -> None:
+def test_log_with_few_large_entries_is_compacted_by_size() -> None:
     cluster, node = start(log_bytes_max=10_000)
     fill(cluster, node, 3, 9000)
     cluster.run(10.0)
@@ -66,7 +66,7 @@ def test_a_log_of_few_but_large_entries_is_compacted_by_its_bytes() -> None:
     assert node.replica.raft.log.bytes <= 10_000
 
 
-def test_what_is_not_applied_is_not_dropped() -> None:
+def test_unapplied_entries_are_not_compacted() -> None:
     cluster, node = start(3)
     for machine in cluster.machines[1:]:
         machine.journal.queue.hold = True
@@ -78,8 +78,8 @@ def test_what_is_not_applied_is_not_dropped() -> None:
     assert node.replica.raft.log.base.index <= applied
 
 
-def test_a_stream_holds_the_log_back_for_a_while_and_not_without_bounds() -> None:
-    """RC-39: what it needs stays, but a slow receiver does not cost the leader its memory."""
+def test_snapshot_stream_delays_compaction_up_to_a_size_limit() -> None:
+    """RC-39: the entries that it needs are retained, but a slow receiver cannot exhaust the memory."""
     cluster, node = start(snapshot_hold_s=5.0)
     sender = node.replica.sender
     fill(cluster, node, 5)
@@ -91,10 +91,10 @@ def test_a_stream_holds_the_log_back_for_a_while_and_not_without_bounds() -> Non
     assert 0 < node.replica.raft.log.base.index <= held
     fill(cluster, node, 60)
     cluster.run(1.5)
-    assert node.replica.raft.log.base.index > held, "four times the bound is too much"
+    assert node.replica.raft.log.base.index > held, "compacted at four times the limit"
 
 
-def test_a_stream_that_takes_too_long_holds_nothing_back() -> None:
+def test_slow_snapshot_stream_stops_delaying_compaction() -> None:
     cluster, node = start(snapshot_hold_s=2.0)
     sender = node.replica.sender
     fill(cluster, node, 5)
@@ -125,7 +125,7 @@ def test_a_failed_flush_stops_the_node_and_compacts_nothing() -> None:
     assert node.replica.raft.log.base.index == 0
 
 
-def test_a_flush_that_was_not_done_is_tried_again() -> None:
+def test_flush_that_did_not_run_is_retried() -> None:
     cluster, node = start()
     node.worker.refusal = Overloaded("busy")
     fill(cluster, node, 40)
