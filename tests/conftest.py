@@ -16,22 +16,22 @@ from hypothesis.internal.conjecture import providers
 
 from tests.source import source_base
 
-# Compiled modules are kept, whatever the shell says: without them collecting takes three times as long, and
-# each process that a test starts compiles the product again.
+# Always cache bytecode. Without it, collection takes three times as long, and each process that a test
+# starts recompiles kvnode.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-# Each process that loads aiohttp would read all of the system's CAs, which takes longer than the rest of its
-# start. The tests make their own.
+# Importing aiohttp would load all system CAs, which takes longer than the rest of a process's startup.
+# The tests create their own CAs.
 os.environ["SSL_CERT_FILE"] = os.devnull
 os.environ["SSL_CERT_DIR"] = os.devnull
 
-# A shell starts what runs in the background with interrupts ignored, and children would inherit that.
+# A shell starts background jobs with SIGINT ignored, and child processes would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# A busy machine is slow, not wrong; the suite's time limit per test is the bound. Set here, before any test
-# module is imported: what ``@given`` decorates keeps the settings of that moment.
+# Hypothesis deadlines are disabled because the machine may be busy; pytest's timeout still applies.
+# This must run before test modules are imported, because ``@given`` captures the current settings.
 settings.register_profile(
     "whole",
     deadline=None,
@@ -41,24 +41,24 @@ settings.register_profile(
 settings.register_profile("quick", settings.get_profile("whole"), max_examples=20)
 settings.load_profile("quick")  # ``make test`` chooses the other one
 
-# Hypothesis mixes constants of all loaded modules into its examples. Which are loaded depends on the tests
-# that a worker ran before, and reading them takes each worker seconds.
+# Hypothesis mixes constants from all loaded modules into its examples. That would depend on which tests
+# a worker ran earlier, and scanning the modules takes seconds.
 providers._get_local_constants = lambda: providers._local_constants
 
 LONG_S = 300
-"""For a test that takes its time and says nothing else: on a machine that is busy with other things, too."""
+"""The default timeout of a long test, which allows for a busy machine."""
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Properties meet new examples after every change, and the same ones on the same commit."""
+    """Seed Hypothesis from the source, so that examples differ between commits but not between runs."""
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(source_base())
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """What is collected stays until the end: searching it for garbage would find nothing."""
+    """Suspend garbage collection while tests are collected, because those objects live until the end."""
     gc.disable()
     try:
         return (yield)
@@ -67,11 +67,11 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-@pytest.hookimpl(trylast=True)  # only those are left that will run
+@pytest.hookimpl(trylast=True)  # runs after deselection
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """A minute is the bound of a quick test. Files that may take longest come first.
+    """Give long tests a longer timeout, and sort the files that may take longest first.
 
-    Workers take files in this order (``--no-loadscope-reorder``), and the last ones should be short.
+    Workers take files in this order (``--no-loadscope-reorder``), so the last ones should be short.
     """
     allowed: dict[Path, float] = {}
     for item in items:
@@ -86,7 +86,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture
 def refusing() -> Iterator[str]:
-    """An address that refuses connections: its port is this test's, and nobody listens."""
+    """Return an address that refuses connections. Its port is bound, but not listening."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{taken.getsockname()[1]}"

@@ -1,7 +1,6 @@
-"""A small DNS server for tests: every answer and failure that a cluster's DNS was seen to give.
+"""A small DNS server that reproduces the responses and failures of a Kubernetes cluster's DNS.
 
-Runs in a thread on a free loopback port, UDP and TCP alike. Change ``zone`` and the switches at any
-time; ``queries`` remembers what was asked.
+It runs in a thread, on a free loopback port for UDP and TCP. Its attributes may be changed at any time.
 """
 
 from __future__ import annotations
@@ -18,17 +17,17 @@ from dnslib import AAAA, NS, QTYPE, RCODE, RR, SOA, SRV, A, DNSRecord
 
 
 class DnsServer:
-    """``with DnsServer() as server: server.pods("kvnode", 3)``.
+    """Use it as ``with DnsServer() as server: server.pods("kvnode", 3)``.
 
     Attributes:
-        zone: ``(lower-case name without trailing dot, "SRV" | "A" | "AAAA")`` to rdata objects.
-        rcode: Answer everything with this code, e.g. ``RCODE.SERVFAIL``; None: by the zone.
-        silent: Do not answer at all.
-        delay_s: Seconds before each answer.
-        truncate: Answer UDP queries with the TC bit and no records, so that TCP must be used.
-        garbage: Answer with bytes that are no DNS message.
-        ttl: Of every record.
-        queries: ``(transport, name, type)`` of every query, in order.
+        zone: Maps ``(lower-case name without trailing dot, "SRV" | "A" | "AAAA")`` to rdata objects.
+        rcode: A code for all responses, such as ``RCODE.SERVFAIL``. With None, the zone is used.
+        silent: Whether queries are ignored.
+        delay_s: The delay before each response.
+        truncate: Whether UDP responses have the TC bit and no records, which forces TCP.
+        garbage: Whether responses are bytes that are not a DNS message.
+        ttl: The TTL of every record.
+        queries: The ``(transport, name, type)`` of every query, in order.
     """
 
     def __init__(self, host: str = "127.0.0.1") -> None:
@@ -148,13 +147,13 @@ class DnsServer:
 
     def _fill(self, reply: DNSRecord, query: DNSRecord, name: str, kind: str) -> None:
         records = list(self.zone.get((name, kind), []))
-        self._random.shuffle(records)  # order means nothing, in real life too
+        self._random.shuffle(records)  # real servers shuffle too
         for data in records:
             reply.add_answer(RR(query.q.qname, query.q.qtype, ttl=self.ttl, rdata=data))
         if not records:
             if not any(known == name for known, _ in self.zone):
                 reply.header.rcode = RCODE.NXDOMAIN
-            # The SOA's last number is how long a denial may be cached; c-ares keeps it in the process.
+            # The SOA's last field is the TTL of a negative result, which c-ares caches.
             soa = SOA("ns.dns.cluster.local", "hostmaster", (1, 7200, 1800, 86400, 30))
             reply.add_auth(RR("cluster.local", QTYPE.SOA, ttl=30, rdata=soa))
 

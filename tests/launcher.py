@@ -1,14 +1,13 @@
-"""Starts nodes quickly: their modules have been read already.
+"""Starts test nodes quickly by forking them from a process that has already imported kvnode.
 
-Reading them costs most of a second of processor time, half of what a test with real nodes used to take. One
-process reads them once, and each node is a fork of it: a process with its own id, memory, files and signals,
-which then runs ``python -m kvnode`` as ever.
+Importing kvnode takes most of a second of CPU time. Each fork is a separate process with its own ID,
+memory, files and signals, and then runs ``python -m kvnode`` normally.
 
-``launch`` is for the tests. Run as a program, this file is the launcher::
+Tests call ``launch``. When run as a script, this file is the launcher::
 
     tests (launch) --> launcher --> keeper --> node
 
-A node's keeper waits for it and tells how it ended. When the tests' process ends, all the others do.
+A node's keeper waits for it and reports its exit code. All of them exit when the test process does.
 """
 
 from __future__ import annotations
@@ -37,9 +36,9 @@ _CLONE_NEWNS: Final = 0x00020000
 _CLONE_NEWNET: Final = 0x40000000
 _ANSWER_BYTES: Final = 16
 _SHAPING: Final = ("PYTHON", "SSL_", "MALLOC_")
-"""Variables that Python, its modules and the C library read when they begin."""
+"""Prefixes of the variables that Python, its modules and the C library read at startup."""
 _READ: Final = ("uvloop", "kvnode.cli.main", "kvnode.cli.commands.agent", "kvnode.agent")
-"""What nodes would read otherwise, each for itself."""
+"""The modules that the launcher imports in advance."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
@@ -47,10 +46,10 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class Launched:
-    """What tests use of ``subprocess.Popen``, for a process that is a fork of the launcher."""
+    """The part of ``subprocess.Popen`` that tests use, for a process forked by the launcher."""
 
     def __init__(self, pid: int, end: int) -> None:
-        """``end`` is a socket that tells the exit code."""
+        """``end`` is a socket on which the keeper sends the exit code."""
         self.pid = pid
         self.returncode: int | None = None
         self._end = end
@@ -70,7 +69,7 @@ class Launched:
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            with suppress(ProcessLookupError):  # it has ended just now
+            with suppress(ProcessLookupError):  # it has just exited
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
@@ -86,7 +85,7 @@ class Launched:
             if poll.poll(None if timeout_s is None else timeout_s * 1000):
                 with self._reading:
                     if self.returncode is None:
-                        # A keeper that was killed tells nothing, and its node died with it.
+                        # A killed keeper sends nothing, and its node dies with it.
                         self.returncode = int(os.read(self._end, _ANSWER_BYTES) or -signal.SIGKILL)
         return self.returncode
 
@@ -98,14 +97,14 @@ def launch(
     machine: int | None = None,
     directory: Path = ROOT,
 ) -> Launched:
-    """Run ``python -m kvnode`` with these words.
+    """Run ``python -m kvnode`` in a forked process.
 
     Args:
-        words: Its arguments.
-        log: The file for all that it prints.
-        environment: All of its environment.
-        machine: A process in whose network and mounts it shall run.
-        directory: Where it runs.
+        words: The command-line arguments.
+        log: The file descriptor for its standard output and error.
+        environment: Its complete environment.
+        machine: The ID of a process whose network and mount namespaces it joins.
+        directory: Its working directory.
     """
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
@@ -127,7 +126,7 @@ _launchers: dict[tuple[str, ...], socket.socket] = {}
 
 
 def _launcher(environment: Mapping[str, str]) -> socket.socket:
-    """The way to a launcher that was started with all that counts at the start of a process."""
+    """Return a socket to a launcher that was started with the same startup-relevant variables."""
     key = tuple(
         sorted(f"{name}={environment[name]}" for name in environment if name.startswith(_SHAPING))
     )
@@ -140,7 +139,7 @@ def _launcher(environment: Mapping[str, str]) -> socket.socket:
             )  # fmt: skip
         _launchers[key] = ours
         atexit.register(process.wait)
-        atexit.register(ours.close)  # before the other: it ends the launcher
+        atexit.register(ours.close)  # runs first, and makes the launcher exit
     return _launchers[key]
 
 
@@ -148,11 +147,11 @@ def _launcher(environment: Mapping[str, str]) -> socket.socket:
 
 
 def main(orders: socket.socket) -> None:
-    """Fork a keeper for each order; return in the nodes alone."""
+    """Fork a keeper for each request. This function returns only in the nodes."""
     for module in _READ:
         importlib.import_module(module)
     gc.collect()
-    gc.freeze()  # else the first collection of each node would copy all that they share
+    gc.freeze()  # otherwise each node's first collection would copy all shared pages
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # keepers are not waited for
     while True:
         text, files, _, _ = socket.recv_fds(orders, 1 << 20, 2)
@@ -169,7 +168,7 @@ def main(orders: socket.socket) -> None:
 
 
 def _keep(order: dict[str, Any], log: int, end: int) -> bool:
-    """Fork the node and tell how it ends. Returns in the node alone."""
+    """Fork the node and report its exit code. This function returns only in the node."""
     if order["machine"] is not None:
         _enter(order["machine"])
     pid = os.fork()
@@ -189,17 +188,18 @@ def _keep(order: dict[str, Any], log: int, end: int) -> bool:
     os.environ.clear()
     os.environ.update(order["environment"])
     sys.argv = ["kvnode", *order["words"]]
-    sys.orig_argv = [sys.executable, "-m", "kvnode", *order["words"]]  # a node may start over
+    # a node may re-execute itself
+    sys.orig_argv = [sys.executable, "-m", "kvnode", *order["words"]]
     return True
 
 
 def end_with_parent() -> None:
-    """Let this process be killed when the one that started it ends, however that ends."""
+    """Have the kernel kill this process when its parent exits."""
     _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _enter(machine: int) -> None:
-    """As nsenter(1): into the network and the mounts of a process."""
+    """Join the network and mount namespaces of a process, like nsenter(1)."""
     kinds = {"net": _CLONE_NEWNET, "mnt": _CLONE_NEWNS}
     opened = {
         os.open(f"/proc/{machine}/ns/{name}", os.O_RDONLY): kind for name, kind in kinds.items()

@@ -9,16 +9,16 @@ from itertools import cycle, islice
 from typing import Final
 
 _PORTS: Final = range(20_000, 32_000)
-"""Below Linux's ephemeral ports: while a node is down, nobody's connection or listener gets its port."""
+"""Below Linux's ephemeral range, so that no other socket takes a node's port while the node is down."""
 _WORKERS_MAX: Final = 16
 _SHARE: Final = len(_PORTS) // _WORKERS_MAX
-"""Each of the workers that run tests side by side has ports of its own."""
+"""Each pytest worker has its own range of ports."""
 
 
 def _own() -> list[int]:
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     share = _PORTS[worker % _WORKERS_MAX * _SHARE :][:_SHARE]
-    first = random.randrange(_SHARE)  # so that another run beside this one is elsewhere
+    first = random.randrange(_SHARE)  # avoids collisions with a concurrent test run
     return [*share[first:], *share[:first]]
 
 
@@ -26,7 +26,9 @@ _ports = cycle(_own())
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports in a row that nobody has on 127.0.0.1, for TCP or UDP. The same ones come again late."""
+    """Return consecutive ports that are free on 127.0.0.1 for TCP and UDP. Ports are reused as late as
+    possible.
+    """
     row: list[int] = []
     for port in islice(_ports, 2 * _SHARE):
         if row and port != row[-1] + 1:

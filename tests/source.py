@@ -1,4 +1,4 @@
-"""The seed of random tests: each change meets new cases, and the same commit the same ones."""
+"""Derives the seed of random tests from the source, so that it changes with each commit."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ROOT = Path(__file__).parents[1]
 
 @functools.cache
 def source_base() -> int:
-    """Where the seeds of this very source begin: a number of nine digits."""
+    """Return the first seed for the current source, a number of nine digits."""
     sha = hashlib.sha256()
     for folder in ("kvnode", "tests/simulation", "tests/linearizability"):
         for path in sorted((ROOT / folder).rglob("*.py")):

@@ -1,4 +1,4 @@
-"""The compiled modules, as a release has them, behave as the interpreted ones that all other tests run."""
+"""The compiled modules of a release behave like the interpreted ones that all other tests use."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def compiled(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of a compiled kvnode."""
+    """Compile kvnode, and return the folder that contains it."""
     folder = tmp_path_factory.mktemp("compiled") / "kvnode"
     run(Path(), "scripts/compile.py", str(folder))
     return folder
 
 
 def run(first: Path, *words: str) -> str:
-    """What a Python says that finds its modules in ``first``, then in the checkout."""
+    """Run Python with ``first`` ahead of the checkout on its path, and return its output."""
     paths = {"PYTHONPATH": f"{first}{os.pathsep}{ROOT}", "PYTHONSAFEPATH": "1"}
     done = subprocess.run(
         [sys.executable, *words],
@@ -43,26 +43,26 @@ def run(first: Path, *words: str) -> str:
     return done.stdout
 
 
-def test_the_version_says_which_it_is(compiled: Path) -> None:
+def test_version_reports_the_kind_of_build(compiled: Path) -> None:
     assert ", compiled\n" in run(compiled, "-m", "kvnode", "version")
     assert ", interpreted\n" in run(ROOT, "-m", "kvnode", "version")
 
 
-def test_seeds_take_the_same_course(compiled: Path) -> None:
-    """Every message, write and answer of a simulated cluster counts into its hash."""
+def test_simulator_traces_are_identical(compiled: Path) -> None:
+    """Every message, write and response of a simulated cluster contributes to its trace hash."""
 
-    def courses(first: Path) -> list[str]:
+    def traces(first: Path) -> list[str]:
         said = run(first, "-m", "tests.simulation.run", "--seed", "1", "--count", "4")
         return re.findall(r"seed \d+ held: .*trace_hash='\w+'", said)
 
-    expected = courses(ROOT)
+    expected = traces(ROOT)
     assert len(expected) == 4
-    assert courses(compiled) == expected
+    assert traces(compiled) == expected
 
 
-def test_whatever_uses_them_passes_its_tests(compiled: Path) -> None:
+def test_package_tests_pass_on_the_compiled_build(compiled: Path) -> None:
     paths = f"pythonpath={compiled} {ROOT}"
-    # Compiled coroutines pass exceptions on in a way that newer Pythons would not have people use.
+    # Compiled coroutines forward exceptions through a signature that newer Pythons deprecate.
     old_way = "ignore:the (type, exc, tb) signature:DeprecationWarning"
     words = ["-q", "-p", "no:cacheprovider", "-W", old_way, "-o", paths]
     packages = ("raft", "disk", "transport", "replica", "store", "http")

@@ -1,4 +1,4 @@
-"""What would be slow only in the compiled form, where no other test notices it."""
+"""Finds constructs that are slow only when compiled, where no other test would notice."""
 
 from __future__ import annotations
 
@@ -30,19 +30,21 @@ def compiled_files() -> list[Path]:
     return [file for path in paths for file in (path.glob("*.py") if path.is_dir() else [path])]
 
 
-def is_taken_at_once(user: ast.AST) -> bool:
+def is_fully_consumed(user: ast.AST) -> bool:
     if isinstance(user, ast.Call):
         return ast.unparse(user.func).rpartition(".")[2] in TAKE_ALL | COMPILED_AS_LOOPS
     return isinstance(user, ast.Starred | ast.comprehension)
 
 
-def test_no_generator_expression_is_taken_for_lazy() -> None:
-    """Compiled, it is a list. So each trim read all that was left of the history, and not 2,000 rows."""
+def test_no_generator_expression_relies_on_laziness() -> None:
+    """mypyc turns a generator expression into a list, so it would read a whole range to get its first
+    rows.
+    """
     lazy = [
         f"{file.relative_to(ROOT)}:{child.lineno}"
         for file in compiled_files()
         for node in ast.walk(ast.parse(file.read_text()))
         for child in ast.iter_child_nodes(node)
-        if isinstance(child, ast.GeneratorExp) and not is_taken_at_once(node)
+        if isinstance(child, ast.GeneratorExp) and not is_fully_consumed(node)
     ]
     assert lazy == []

@@ -1,4 +1,4 @@
-"""The project's habits as tests: what a reviewer would otherwise have to say every time."""
+"""Checks the project's conventions for source files and documents."""
 
 from __future__ import annotations
 
@@ -34,36 +34,36 @@ def name(path: Path) -> str:
 
 
 def found(pattern: str, files: list[Path], flags: int = 0) -> list[str]:
-    """Every place where a pattern occurs, as ``file:line: text``."""
+    """Return every match of a pattern as ``file:line: text``."""
     regex = re.compile(pattern, flags | re.MULTILINE)
     texts = ((path, path.read_text(errors="replace")) for path in files if path != Path(__file__))
     return [
         f"{name(path)}:{number}: {line.strip()}"
         for path, text in texts
-        if regex.search(text)  # few files have it, and asking for each line takes longer
+        if regex.search(text)  # checking the whole text first is faster
         for number, line in enumerate(text.splitlines(), 1)
         if regex.search(line)
     ]
 
 
 def docstring(path: Path) -> str:
-    """That of the module. Reading all modules as Python takes seconds."""
+    """Return a module's docstring. A regex is used because parsing all modules takes seconds."""
     begin = re.match(r'(?:#.*\n|\s)*"""(.*?)"""', path.read_text(), re.DOTALL)
     return begin[1].strip() if begin else ""
 
 
-def test_there_is_something_to_look_at() -> None:
+def test_source_files_are_found() -> None:
     """An empty list would let every other test here pass."""
     assert len(MODULES) > 30
 
 
-def test_nothing_is_left_to_do_in_the_code() -> None:
-    """What is not done stands in the README, where users read it."""
+def test_source_has_no_todo_markers() -> None:
+    """Missing features are documented in the README, where users see them."""
     assert found(r"\b(TODO|FIXME|XXX|HACK)\b", SOURCES) == []
 
 
 def test_only_the_command_line_prints() -> None:
-    """A node's only voice is its log."""
+    """A node writes only to its log."""
     modules = [path for path in MODULES if PACKAGE / "cli" not in path.parents]
     calls = [
         f"{name(path)}:{node.lineno}"
@@ -77,23 +77,21 @@ def test_only_the_command_line_prints() -> None:
     assert calls == []
 
 
-def test_every_module_says_what_it_is() -> None:
+def test_every_module_has_a_docstring() -> None:
     said = {name(path): docstring(path) for path in MODULES}
     assert [path for path, text in said.items() if not text or "To be written" in text] == []
 
 
-def test_no_path_of_somebodys_machine() -> None:
-    """Whoever clones this has other directories."""
+def test_no_machine_specific_paths() -> None:
     assert found(r"(?<![\w.])/(work|root|home|Users)/\w", SOURCES) == []
 
 
-def test_every_exception_is_named() -> None:
-    """A bare except hides the one error that mattered."""
+def test_no_bare_except() -> None:
     assert found(r"^\s*except\s*:", MODULES) == []
 
 
 def test_the_tests_mirror_the_package() -> None:
-    """``tests/<package>/`` for each package, so that one knows where to look."""
+    """Each package has a folder ``tests/<package>/``."""
     packages = {path.parent for path in MODULES} - {PACKAGE}
     named = {package.relative_to(PACKAGE).parts[0] for package in packages} - {"ui", "config"}
     missing = [package for package in sorted(named) if not (ROOT / "tests" / package).is_dir()]
@@ -119,7 +117,7 @@ def test_links_and_anchors_in_documents_exist() -> None:
 
 
 def test_files_and_names_in_documents_exist() -> None:
-    """``raft/core.py`` `Core.send`: a file here, below ``kvnode`` or beside the text, and names in it."""
+    """A reference such as ``raft/core.py`` `Core.send` names an existing file and names in that file."""
     missing = []
     for path in (path for path in FILES if path.suffix == ".md"):
         text = path.read_text()
@@ -133,7 +131,7 @@ def test_files_and_names_in_documents_exist() -> None:
     assert missing == []
 
 
-def test_every_rule_that_is_cited_is_written_down() -> None:
+def test_every_cited_rule_exists() -> None:
     """``RC-n`` is a rule of the protocol, in ``docs/internals/rules.md``."""
     rules = re.findall(
         r"^- \*\*RC-(\d+)\*\* ", (ROOT / "docs/internals/rules.md").read_text(), re.MULTILINE
@@ -144,20 +142,19 @@ def test_every_rule_that_is_cited_is_written_down() -> None:
 
 
 def test_simulations_are_in_their_folder() -> None:
-    """``scripts/long_tests.sh`` looks for them nowhere else."""
+    """``scripts/long_tests.sh`` collects them only from there."""
     tests = [path for path in FILES if ROOT / "tests" in path.parents]
     elsewhere = [path for path in tests if ROOT / "tests/simulation" not in path.parents]
     assert found(r"mark\.simulation\b", elsewhere) == []
 
 
 @pytest.mark.slow
-def test_no_text_leads_out_of_the_repository() -> None:
-    """What a clone does not contain is no reference."""
+def test_no_reference_to_documents_outside_the_repository() -> None:
     assert found(r"\b(spec|specification|design|guide|style) §", TEXTS, re.IGNORECASE) == []
 
 
 def test_dependencies_are_ranges() -> None:
-    """An open range breaks some day by itself, a pin keeps security fixes out."""
+    """An unbounded requirement eventually breaks, and a pin blocks security fixes."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     pinned = [d for d in project["dependencies"] if "==" in d or ">=" not in d]
     assert pinned == []

@@ -1,4 +1,4 @@
-"""Nodes of the tests start from a process that has read the product's modules."""
+"""Test nodes are forked from a process that has already imported kvnode."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.chaos.processes import cluster
 pytestmark = pytest.mark.chaos
 
 
-async def test_a_node_reads_no_module_of_the_product_again(tmp_path: Path) -> None:
-    """That takes longer than the rest of its start, and nothing else would tell."""
+async def test_launched_node_imports_no_kvnode_module_again(tmp_path: Path) -> None:
+    """A new import would slow down every test with real nodes, and no other test would notice."""
     shown = {"PYTHONPROFILEIMPORTTIME": "1"}
     async with cluster(tmp_path, 1, environment=shown) as made:
         await made.ready()

@@ -1,4 +1,4 @@
-"""What the settings tell about a node is in the catalog, and stays there."""
+"""A node keeps its configured metadata in the catalog."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ async def replica(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeReplica]
 
 async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # the entry's loop runs beside it
+        while not condition():  # noqa: ASYNC110  # another task changes the condition
             await asyncio.sleep(0.005)
 
 
-async def test_it_is_written_once_and_again_when_it_is_gone(replica: FakeReplica) -> None:
+async def test_metadata_is_written_once_and_restored_when_lost(replica: FakeReplica) -> None:
     def meta() -> dict[str, str]:
         node = replica.store.registry().node(NODE)
         return dict(node.meta) if node is not None else {}
 
-    await until(lambda: len(replica.commands) > 1)  # refused, and tried again
+    await until(lambda: len(replica.commands) > 1)  # the first write was rejected and retried
     replica.write_error = None
     await until(lambda: meta() == ALL)
     written = len(replica.commands)
@@ -49,9 +49,9 @@ async def test_it_is_written_once_and_again_when_it_is_gone(replica: FakeReplica
     assert len(replica.commands) == written
     replica.write(Deregister(NODE), lambda *_: None)
     await until(lambda: not meta())
-    replica.write(REGISTERED, lambda *_: None)  # by a leader, which knows nothing of the settings
+    replica.write(REGISTERED, lambda *_: None)  # as the leader would, without the metadata
     await until(lambda: meta() == ALL)
 
 
-def test_the_catalogs_own_pair_is_kept() -> None:
+def test_reserved_metadata_key_is_kept() -> None:
     assert node_meta(()) == (("consul-network-segment", ""),)

@@ -1,4 +1,4 @@
-"""About when changes were made: within bounds that are known, or not at all."""
+"""Commit times are estimated within known bounds, or withheld."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.http.fake_replica import FakeReplica
 
 
 class Watched:
-    """The times of a node whose clock is set by hand."""
+    """The commit-time estimates of a node with a manual clock."""
 
     def __init__(self) -> None:
         self.replica = FakeReplica()
@@ -29,39 +29,39 @@ class Watched:
         return index
 
 
-async def test_what_is_committed_between_two_looks_has_their_time() -> None:
+async def test_entry_gets_the_time_of_the_next_sample() -> None:
     node = Watched()
     before = node.write()
     await node.look()
     await node.look(3600)
     first = node.write()
-    assert node.times.find(first) == node.now  # also before the next look
+    assert node.times.find(first) == node.now  # also before the next sample
     await node.look()
     at = node.now
     await node.look(3600)
     assert node.times.find(first) == at
-    assert node.times.find(before) is None  # it was there when this node began to look
+    assert node.times.find(before) is None  # it was committed before the first sample
     assert node.times.find(first + 1) is None
 
 
-async def test_a_node_that_was_cut_off_tells_no_wrong_time() -> None:
+async def test_partitioned_node_withholds_imprecise_times() -> None:
     node = Watched()
     await node.look()
     node.replica.read_error = NoLeader("nobody leads", took_effect="no")
     with pytest.raises(NoLeader):
         await node.look(600)
     node.replica.read_error = None
-    missed = node.write()  # at any time since
+    missed = node.write()  # committed at an unknown time during the partition
     await node.look()
     assert node.times.find(missed) is None
     known = node.write()
     await node.look()
     assert node.times.find(known) == node.now
     node.now += 86_400
-    assert node.times.find(missed) is not None  # ten minutes make no difference by now
+    assert node.times.find(missed) is not None  # ten minutes of uncertainty are now acceptable
 
 
-async def test_old_times_are_kept_less_exactly(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_old_samples_are_thinned(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(change_times, "MARKS_MAX", 800)
     node = Watched()
     written = {}

@@ -64,19 +64,19 @@ def found(replica: FakeReplica) -> tuple[set[str], set[str]]:
 
 async def until(condition: Callable[[], Any]) -> None:
     async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # the work goes on beside it
+        while not condition():  # noqa: ASYNC110  # another task changes the condition
             await asyncio.sleep(0.005)
 
 
-async def test_they_come_and_go_with_their_files(replica: FakeReplica, tmp_path: Path) -> None:
-    """Also with a restart between, and what was registered by others stays."""
+async def test_registrations_follow_their_files(replica: FakeReplica, tmp_path: Path) -> None:
+    """This holds across a restart, and registrations from the API are kept."""
     by_api = Register(NODE, service=Service(NODE, "api", "api"))
     replica.write(by_api, lambda *_: None)
     await until(lambda: found(replica)[0] == {"api"})
     replica.write_error = NoLeader("nobody leads", took_effect="no")
     services = ConfiguredServices(replica, NODE, str(tmp_path), read(HCL, tmp_path))
     async with background(services.run(), "first run"):
-        await until(lambda: len(replica.commands) > 2)  # refused, and tried again
+        await until(lambda: len(replica.commands) > 2)  # the first write was rejected and retried
         replica.write_error = None
         await until(lambda: found(replica) == ({"api", *IDS}, CHECKS))
         replica.write(UpdateCheck(NODE, "service:db:1", "ttl", "passing", "ok"), lambda *_: None)
@@ -90,7 +90,7 @@ async def test_they_come_and_go_with_their_files(replica: FakeReplica, tmp_path:
         await until(lambda: found(replica) == ({"api"}, set()))
 
 
-async def test_a_mistake_in_a_file_takes_nothing_out_of_use(
+async def test_invalid_definition_keeps_the_earlier_registration(
     replica: FakeReplica, tmp_path: Path
 ) -> None:
     text = """
@@ -102,13 +102,13 @@ async def test_a_mistake_in_a_file_takes_nothing_out_of_use(
     async with background(services.run(), "services"):
         await until(lambda: found(replica) == ({"web", "x-gone"}, {"own", "disk"}))
         services.change(read(text.replace("1h", "soon"), tmp_path))
-        await until(lambda: "x-gone" not in found(replica)[0])  # the last one to go
+        await until(lambda: "x-gone" not in found(replica)[0])  # the last one to be removed
         assert found(replica) == ({"web"}, {"own", "disk"})
         services.change(())
         await until(lambda: found(replica) == (set(), set()))
 
 
-async def test_what_waits_for_the_end_of_an_upgrade_holds_up_nothing_else(
+async def test_definition_that_waits_for_an_upgrade_does_not_block_others(
     replica: FakeReplica, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write, tried, finished = replica.write, [], False
@@ -131,7 +131,7 @@ async def test_what_waits_for_the_end_of_an_upgrade_holds_up_nothing_else(
         await until(lambda: found(replica)[0] == {"old", "new"})
 
 
-async def test_what_cannot_be_registered_is_named(
+async def test_rejected_definition_is_logged_by_name(
     replica: FakeReplica, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     services = ConfiguredServices(replica, NODE, str(tmp_path), read(HCL, tmp_path))

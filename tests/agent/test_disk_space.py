@@ -1,4 +1,4 @@
-"""Writes are refused before the volume is full, and taken again when there is space (RC-70)."""
+"""Writes are rejected before the volume is full, and accepted again when there is space (RC-70)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Timer:
 
 
 class Loop:
-    """A scheduler and a worker that do everything when they are told to."""
+    """A scheduler and a worker that the test steps manually."""
 
     def __init__(self) -> None:
         self.later: list[tuple[float, Callable[..., object]]] = []
@@ -41,7 +41,7 @@ class Loop:
 
 
 class Volume:
-    """What is free; an error when the volume does not answer."""
+    """A volume whose free space the test sets, or that raises an error."""
 
     def __init__(self, free: int) -> None:
         self.free: int | KvnodeError = free
@@ -70,73 +70,73 @@ def world() -> tuple[Loop, Volume, list[str], DiskSpaceMonitor]:
     return loop, volume, said, watch
 
 
-def look(loop: Loop) -> float:
-    """Let the next look happen; return after how long."""
+def run_next_check(loop: Loop) -> float:
+    """Run the next check, and return the delay that was scheduled for it."""
     delay, again = loop.later.pop(0)
     assert not loop.later, "one look at a time"
     again()
     return delay
 
 
-def test_writes_are_refused_below_the_reserve_and_taken_well_above_it(
+def test_writes_are_rejected_below_the_reserve_with_hysteresis(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
-    """Well above: at the very edge the answer would flicker."""
+    """Without hysteresis, the state would flap at the threshold."""
     loop, volume, said, _ = world
     for free, refused in ((100, False), (99, True), (110, True), (125, True), (126, False)):
         volume.free = free
-        look(loop)
+        run_next_check(loop)
         assert bool(said and said[-1]) == refused, free
     assert len(said) == 2, "said once each, not at every look"
     assert "nearly full" in said[0]
 
 
-def test_a_full_volume_pauses_the_log_until_there_is_room(
+def test_full_volume_pauses_the_log_until_there_is_space(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
-    """An eighth of the reserve, as far as that is a whole number; with the same distance on the way back."""
+    """The threshold is an eighth of the reserve, with the same hysteresis."""
     loop, volume, said, watch = world
     for free, full in ((12, False), (11, True), (15, True), (16, False), (0, True), (1000, False)):
         volume.free = free
-        look(loop)
+        run_next_check(loop)
         assert watch.full == full, free
     assert volume.paused == [True, False, True, False]
     assert len(said) == 2, "writes were refused all the time in between"
 
 
-def test_it_looks_more_often_when_it_gets_close(
+def test_checks_are_more_frequent_when_space_is_low(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
     loop, volume, _, _ = world
-    relaxed = look(loop)
+    relaxed = run_next_check(loop)
     volume.free = 300
-    look(loop)
-    assert look(loop) < relaxed / 5
+    run_next_check(loop)
+    assert run_next_check(loop) < relaxed / 5
 
 
-def test_a_volume_that_does_not_answer_changes_nothing(
+def test_failing_volume_does_not_change_the_state(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
-    """The next sync will tell what is wrong, with consequences."""
+    """The next sync detects the failure and stops the node."""
     loop, volume, said, watch = world
     volume.free = 1
-    look(loop)
+    run_next_check(loop)
     volume.free = DiskFailed("gone")
-    look(loop)
+    run_next_check(loop)
     assert watch.refusing
     assert len(said) == 1
     volume.free = 1000
-    look(loop)
+    run_next_check(loop)
     assert not watch.refusing
 
 
-def test_a_stopped_watch_says_nothing_more(
+def test_stopped_monitor_reports_nothing(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
     loop, volume, said, watch = world
     watch.stop()
     volume.free = 1
-    look(loop)
+    run_next_check(loop)
     assert said == []
     assert loop.later == []
 
@@ -150,10 +150,10 @@ def test_the_reserve_is_a_quarter_of_a_small_volume_and_bounded_on_a_large_one(
     assert reserve_bytes(volume) == reserve
 
 
-def test_deletes_while_it_refuses_have_their_space_asked_back(
+def test_space_is_reclaimed_after_deletes_while_writes_are_rejected(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
-    """Once for what was deleted, and not at every look."""
+    """It is reclaimed once per batch of deletes, not at every check."""
     loop, volume, said, watch = world
     volume.rows = 5
     watch.start()

@@ -1,6 +1,6 @@
-"""Another program fills a node's volume: the node stays up, and the cluster goes on without it (RC-70).
+"""When another process fills a node's volume, the node stays up and the cluster continues (RC-70).
 
-Real processes on loopback, each with a small file system of its own.
+The nodes are real processes on loopback, each with its own small file system.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MIB = 64
 
 @contextmanager
 def volume(path: Path, size_mib: int = MIB) -> Iterator[None]:
-    """A small file system in memory, for as long as the block lasts."""
+    """Mount a small in-memory file system for the duration of the block."""
     path.mkdir(parents=True)
     command = ["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", str(path)]
     done = subprocess.run(command, capture_output=True, check=False, text=True)
@@ -42,7 +42,7 @@ def free_bytes(node: Node) -> int:
 
 
 def fill(node: Node, leave: int = 0) -> None:
-    """Another program takes the space, all at once."""
+    """Fill the volume in one step, as another process would."""
     with (node.data / "ballast").open("ab") as file:
         size = free_bytes(node) - leave
         os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
@@ -68,7 +68,7 @@ async def text_of(made: Cluster, node: Node, path: str) -> str:
 
 
 async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: Path) -> None:
-    """Not a byte is left for a while, and the cluster writes on."""
+    """The volume has no free byte for a while, and the cluster keeps accepting writes."""
     async with small_volumes(tmp_path) as made:
         leader = await made.leader()
         victim, other = [node for node in made.nodes if node is not leader]
@@ -103,7 +103,7 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
         check_kept(writers, await made.dump(victim, "w/"))
 
 
-async def test_a_leader_whose_volume_is_nearly_full_hands_over(tmp_path: Path) -> None:
+async def test_leader_with_a_nearly_full_volume_transfers_leadership(tmp_path: Path) -> None:
     async with small_volumes(tmp_path) as made:
         leader = await made.leader()
         other = next(node for node in made.nodes if node is not leader)
@@ -117,8 +117,8 @@ async def test_a_leader_whose_volume_is_nearly_full_hands_over(tmp_path: Path) -
         assert await made.get(leader, "k") == "v", "it goes on to take part"
 
 
-async def test_a_node_that_meets_a_full_volume_unprepared_waits_for_room(tmp_path: Path) -> None:
-    """Mostly a write fails before the node has looked, and the process starts over. It never ends."""
+async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path: Path) -> None:
+    """Usually a write fails before the next check, and the process restarts itself instead of exiting."""
     async with small_volumes(tmp_path) as made:
         leader = await made.leader()
         victim, other = [node for node in made.nodes if node is not leader]
@@ -146,10 +146,10 @@ async def test_a_node_that_meets_a_full_volume_unprepared_waits_for_room(tmp_pat
 
 
 @pytest.mark.timeout(300)
-async def test_a_small_volume_has_room_for_each_compaction_up_to_the_last_write(
+async def test_compactions_fit_into_the_reserve_of_a_small_volume(
     tmp_path: Path,
 ) -> None:
-    """Scattered keys, so that each compaction writes much again; and values that cannot be compressed."""
+    """Keys are scattered so that compactions rewrite much, and values are incompressible."""
     rng = Random(0)
     async with small_volumes(tmp_path) as made:
         leader = await made.leader()

@@ -1,4 +1,4 @@
-"""HTTP and TCP checks against real sockets: what they find, and what of it is written."""
+"""HTTP and TCP checks against real sockets: their results, and which results are written."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ async def runner(
 
 
 class Service:
-    """Answers each connection with what it is told to; counts them."""
+    """A server that sends a preset response on each connection, and counts the connections."""
 
     def __init__(self) -> None:
         self.answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
         self.answers: Iterator[bytes] = iter(())
-        """Given before ``answer``."""
+        """Responses that are sent before the default one."""
         self.asked: list[bytes] = []
         self.port = 0
 
@@ -76,7 +76,7 @@ def check(kind: str, target: str, **definition: object) -> Check:
     ("status", "found"),
     [(200, "passing"), (204, "passing"), (429, "warning"), (404, "critical"), (503, "critical")],
 )
-async def test_the_status_of_an_answer_decides(
+async def test_response_status_determines_the_check_status(
     runner: CheckRunner, service: Service, status: int, found: str
 ) -> None:
     service.answer = b"HTTP/1.1 %d X\r\nContent-Length: 2\r\n\r\nok" % status
@@ -145,14 +145,14 @@ async def test_a_body_and_another_method_are_sent(runner: CheckRunner, service: 
     assert service.asked[0].startswith(b"PUT / HTTP/1.1\r\n")
 
 
-async def test_a_long_answer_is_cut(runner: CheckRunner, service: Service) -> None:
+async def test_long_response_is_truncated(runner: CheckRunner, service: Service) -> None:
     service.answer = b"HTTP/1.1 200 OK\r\nContent-Length: 99999\r\n\r\n" + b"x" * 99_999
     finding = await runner.probe(check("http", f"http://127.0.0.1:{service.port}/"))
     assert len(finding.output) == health_checks.OUTPUT_BYTES_MAX
 
 
 @pytest.mark.parametrize("kind", ["http", "tcp"])
-async def test_nobody_there_is_critical(runner: CheckRunner, kind: str) -> None:
+async def test_closed_port_is_critical(runner: CheckRunner, kind: str) -> None:
     listener = await asyncio.start_server(lambda _r, _w: None, "127.0.0.1", 0)
     port = listener.sockets[0].getsockname()[1]
     listener.close()
@@ -162,21 +162,19 @@ async def test_nobody_there_is_critical(runner: CheckRunner, kind: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["nonsense", "http://", "http://[::1", "ftp://h/"])
-async def test_an_address_that_is_none_is_critical(runner: CheckRunner, target: str) -> None:
+async def test_invalid_address_is_critical(runner: CheckRunner, target: str) -> None:
     for kind in ("http", "tcp"):
         assert (await runner.probe(check(kind, target))).status == "critical"
 
 
-async def test_an_answer_that_does_not_come_is_critical(
-    runner: CheckRunner, service: Service
-) -> None:
+async def test_timeout_is_critical(runner: CheckRunner, service: Service) -> None:
     service.answer = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"
     url = f"http://127.0.0.1:{service.port}/"
     finding = await runner.probe(check("http", url, timeout_ns=50_000_000))
     assert finding.status == "critical"
 
 
-async def test_a_port_that_takes_connections_passes(runner: CheckRunner, service: Service) -> None:
+async def test_open_tcp_port_passes(runner: CheckRunner, service: Service) -> None:
     target = f"127.0.0.1:{service.port}"
     assert await runner.probe(check("tcp", target)) == (
         "passing",
@@ -186,7 +184,7 @@ async def test_a_port_that_takes_connections_passes(runner: CheckRunner, service
 
 async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # other loops run beside it
+        while not condition():  # noqa: ASYNC110  # another task changes the condition
             await asyncio.sleep(0.01)
 
 
@@ -231,7 +229,7 @@ async def test_only_changes_are_written(
 def test_a_status_changes_at_its_thresholds(
     thresholds: tuple[int, int, int], began: str, found: str, became: str
 ) -> None:
-    """Success before passing, failures before warning, failures before critical; a dash: nothing."""
+    """The thresholds are for passing, warning and critical. A dash means no status change."""
     names = {"p": "passing", "w": "warning", "c": "critical"}
     definition = CheckDefinition("http://h/")._replace(
         success_before_passing=thresholds[0],
@@ -243,7 +241,7 @@ def test_a_status_changes_at_its_thresholds(
     assert [result.status[0] if result else "-" for result in results] == list(became)
 
 
-async def test_one_failure_ends_nothing_when_three_are_asked_for(
+async def test_single_failure_is_tolerated_with_a_threshold_of_three(
     replica: FakeReplica, runner: CheckRunner, service: Service
 ) -> None:
     def status() -> str:
@@ -267,7 +265,7 @@ async def test_one_failure_ends_nothing_when_three_are_asked_for(
     await until(lambda: status() == "critical")
 
 
-async def test_a_redirect_is_followed_unless_it_must_not_be(
+async def test_redirects_are_followed_unless_disabled(
     runner: CheckRunner, service: Service
 ) -> None:
     url = f"http://127.0.0.1:{service.port}"
@@ -281,7 +279,7 @@ async def test_a_redirect_is_followed_unless_it_must_not_be(
 
 
 @pytest.mark.parametrize("kind", ["tcp", "http"])
-async def test_the_name_in_the_certificate_is_the_one_that_was_asked_for(
+async def test_certificate_is_verified_against_the_configured_name(
     runner: CheckRunner, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: str
 ) -> None:
     authority = make_ca()
@@ -311,11 +309,11 @@ async def test_the_name_in_the_certificate_is_the_one_that_was_asked_for(
     server.close()
 
 
-async def test_many_checks_are_read_in_several_turns_and_not_again_at_once(
+async def test_many_checks_are_read_in_pages_and_not_reread_immediately(
     replica: FakeReplica, runner: CheckRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health_checks, "PAGE_SIZE", 10)
-    one = check("tcp", "127.0.0.1:1")  # it is never performed
+    one = check("tcp", "127.0.0.1:1")  # it is never run
     checks = tuple([one._replace(check_id=f"c{number}") for number in range(100)])
     replica.store.apply_batch([(10, Register("kvnode-0", checks=checks))])
     learning, turns = asyncio.create_task(runner._refresh(0.0)), 0

@@ -1,4 +1,4 @@
-"""The leader's label on its own pod."""
+"""The leader labels its own pod."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def shows(server: api_server.ApiServer, value: str) -> None:
     await until(lambda: server.labels("kvnode-0").get(LABEL) == value)
 
 
-async def test_the_label_follows_leadership_and_is_taken_back_at_the_end(
+async def test_label_follows_leadership_and_is_cleared_at_shutdown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_label, "INTERVAL_S", 0.01)

@@ -1,4 +1,4 @@
-"""Long turns of the event loop are counted and logged, by cause."""
+"""Event-loop stalls are counted and logged by cause."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(
 
 
 def work(seconds: float) -> None:
-    """Use the processor for some time."""
+    """Keep the CPU busy for the given time."""
     end = time.thread_time() + seconds
     while time.thread_time() < end:
         pass
@@ -32,7 +32,7 @@ def _enabled_collector() -> Iterator[None]:
 
 
 def counts(monitor: LoopMonitor) -> dict[str, float]:
-    """Return how many long turns each cause had."""
+    """Return the number of stalls for each cause."""
     (family,) = monitor.collect()
     return {
         sample.labels["cause"]: sample.value
@@ -42,7 +42,7 @@ def counts(monitor: LoopMonitor) -> dict[str, float]:
 
 
 async def watched(*turns: Callable[[], object]) -> tuple[LoopMonitor, list[dict[str, object]]]:
-    """Do each in a turn of its own, watched."""
+    """Run each function in its own event-loop iteration under a monitor."""
     monitor = LoopMonitor()
     with capture_logs() as lines:
         monitor.start()
@@ -57,8 +57,8 @@ async def watched(*turns: Callable[[], object]) -> tuple[LoopMonitor, list[dict[
     return monitor, found
 
 
-async def test_a_long_turn_is_counted_and_logged() -> None:
-    """An operator reads from one line for how long everybody was held up."""
+async def test_stall_is_counted_and_logged() -> None:
+    """The log line contains the duration of the stall."""
     monitor, lines = await watched(lambda: work(0.15))
     assert counts(monitor)["work"] == 1
     line = next(line for line in lines if line["cause"] == "work")
@@ -70,7 +70,7 @@ async def test_a_long_turn_is_counted_and_logged() -> None:
 @pytest.mark.parametrize(
     "long", [lambda: work(0.15), lambda: sum(range(30_000_000))], ids=["in Python", "in C"]
 )
-async def test_the_line_says_what_the_turn_did(long: Callable[[], object]) -> None:
+async def test_log_line_names_the_running_functions(long: Callable[[], object]) -> None:
     def steps() -> Steps[None]:
         long()
         yield
@@ -80,22 +80,22 @@ async def test_the_line_says_what_the_turn_did(long: Callable[[], object]) -> No
 
 
 async def test_a_cause_is_logged_once_a_minute_and_counted_each_time() -> None:
-    """Ten thousand long turns must not fill a disk with lines."""
+    """Thousands of stalls must not fill the disk with log lines."""
     monitor, lines = await watched(*[lambda: work(0.1)] * 3)
     assert counts(monitor)["work"] == 3
     assert len([line for line in lines if line["cause"] == "work"]) == 1
 
 
-async def test_an_idle_loop_has_no_long_turns() -> None:
-    """However late the monitor itself is on a crowded machine."""
+async def test_idle_loop_has_no_stalls() -> None:
+    """This holds even if the monitor's own thread is delayed on a busy machine."""
     monitor, lines = await watched(*[lambda: None] * 5)
     assert set(counts(monitor).values()) == {0}
     assert lines == []
 
 
 @pytest.mark.usefixtures("_enabled_collector")
-async def test_a_garbage_collection_is_named() -> None:
-    """Nobody should look for it in the code of kvnode."""
+async def test_garbage_collection_is_reported_as_its_own_cause() -> None:
+    """Otherwise an operator would search kvnode's code for the cause."""
     gc.disable()
     kept = [[number] for number in range(1_000_000)]
     monitor, lines = await watched(gc.collect)

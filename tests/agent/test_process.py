@@ -1,4 +1,4 @@
-"""What signals do to a node's process."""
+"""Signal handling of a node's process."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
-async def test_a_node_that_leaves_is_ended_at_once_by_the_second_signal_only(
+async def test_only_the_second_signal_interrupts_a_node_that_is_leaving(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A ``preStop`` hook asks it to leave; the kubelet then sends SIGTERM, as it always does."""
+    """A ``preStop`` hook tells the node to leave, and the kubelet then sends SIGTERM."""
     ended: list[int] = []
     monkeypatch.setattr(Process, "_exit", lambda _self, code: ended.append(code))
     process = Process(Config(), cast("Logs", None))

@@ -1,4 +1,4 @@
-"""Data that were set aside do not fill a volume."""
+"""Quarantined data is deleted before it fills the volume."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NOW = 1_000_000.0
 
 
 def made(path: Path, name: str, age_s: float) -> Path:
-    """Old data as a node moves them away: two directories and an identity."""
+    """Create a quarantine directory as a node does, with two subdirectories and an identity."""
     directory = path / name
     for part in ("raft", "state"):
         (directory / part).mkdir(parents=True)
@@ -26,7 +26,7 @@ def made(path: Path, name: str, age_s: float) -> Path:
     return directory
 
 
-def test_the_newest_are_kept_for_a_while(tmp_path: Path) -> None:
+def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
     first, second, newest = (
         made(tmp_path, f"set-aside-{n}", age_s) for n, age_s in (("c", 300), ("a", 200), ("b", 100))
     )
@@ -40,13 +40,13 @@ def test_the_newest_are_kept_for_a_while(tmp_path: Path) -> None:
     assert data.remove(NOW + 1e9) == []
 
 
-def test_damaged_and_present_data_stay(tmp_path: Path) -> None:
+def test_corrupt_and_current_data_are_never_deleted(tmp_path: Path) -> None:
     kept = [made(tmp_path, name, 1e6) for name in ("set-aside-damaged", "raft", "state")]
     assert OldData(str(tmp_path), 0, lambda: True).remove(NOW) == []
     assert all((directory / "identity.json").exists() for directory in kept)
 
 
-async def test_nothing_is_removed_before_the_node_has_everything(
+async def test_nothing_is_deleted_before_the_node_has_caught_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quarantine_cleanup, "INTERVAL_S", 0.001)

@@ -1,4 +1,4 @@
-"""Certificates and secrets of a node: what is loaded, taken over, refused, measured and warned of."""
+"""Loading, reloading and monitoring of a node's certificate and peer secret."""
 
 import asyncio
 import time
@@ -40,7 +40,7 @@ def metrics(security):
     }
 
 
-def test_without_settings_nothing_is_there():
+def test_default_settings_have_no_tls_and_no_secret():
     security = Security(config())
     assert security.peers is None
     assert security.http is None
@@ -48,7 +48,7 @@ def test_without_settings_nothing_is_there():
     assert metrics(security) == {}
 
 
-def test_settings_choose_the_ports(files):
+def test_settings_select_the_ports_that_use_tls(files):
     both = Security(config(files=files))
     assert both.peers is not None
     assert both.peers.required
@@ -64,12 +64,12 @@ def test_settings_choose_the_ports(files):
     assert (prefer.required, prefer.server_name) == (False, "n")
 
 
-def test_a_ca_that_is_used_for_nothing_is_not_read(files):
+def test_unused_ca_file_is_not_read(files):
     assert tls_files(config("--tls-peers=off", files=files)).ca == ""
     assert tls_files(config("--tls-peers=off", "--tls-verify-clients", files=files)).ca == files.ca
 
 
-def test_secrets_come_from_the_file_before_the_setting(tmp_path):
+def test_secret_file_takes_precedence_over_the_setting(tmp_path):
     path = tmp_path / "secret"
     path.write_text(ONE + "\n")
     both = config(f"--peer-secret-file={path}", f"--peer-secret={TWO}")
@@ -83,7 +83,7 @@ def test_secrets_come_from_the_file_before_the_setting(tmp_path):
         read_secrets(both)
 
 
-async def test_changes_are_taken_over_and_counted(files, tmp_path):
+async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
     path = tmp_path / "secret"
     path.write_text(ONE)
     security = Security(config(f"--peer-secret-file={path}", files=files))
@@ -112,7 +112,7 @@ async def test_changes_are_taken_over_and_counted(files, tmp_path):
     assert "short" not in str([entry for entry in logs if "secret" in entry["what"]])
 
 
-async def test_files_are_looked_at_without_being_told(files, monkeypatch):
+async def test_files_are_polled_without_a_signal(files, monkeypatch):
     monkeypatch.setattr("kvnode.agent.security.LOOK_S", 0.01)
     security = Security(config(files=files))
     before = security.http()
@@ -133,8 +133,8 @@ async def test_files_are_looked_at_without_being_told(files, monkeypatch):
         (40, "certificate_not_valid_yet"),
     ],
 )
-async def test_the_end_is_announced(files, days_left, event):
-    """A certificate of 30 days: a sixth of that is five."""
+async def test_expiry_is_logged_in_advance(files, days_left, event):
+    """The certificate is valid for 30 days, so warnings start with five days left."""
     now = [time.time() + (30 - days_left) * 86400]
     security = Security(config(files=files), clock=lambda: now[0])
     left = metrics(security)["kvnode_tls_certificate_expiry_seconds",]

@@ -1,4 +1,4 @@
-"""Probes are answered while a node opens its data."""
+"""Probes are served while a node opens its data."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.deployment.api_server import certificates
 from tests.ports import free_ports
 
 
-def ask(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
+def get(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
     try:
         with urllib.request.urlopen(url, timeout=5, context=context) as answer:
             return answer.status, answer.read().decode()
@@ -28,21 +28,22 @@ def ask(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
-def test_each_probe_gets_its_answer_and_the_port_is_free_afterwards() -> None:
+def test_probes_are_served_and_the_port_is_released() -> None:
     (port,) = free_ports(1)
     probes = StartupProbeServer("n0", "127.0.0.1", port, None)
     probes.open()
     try:
         probes.report("loading a snapshot, 35 MiB so far")
         url = f"http://127.0.0.1:{port}"
-        assert ask(f"{url}/health/live")[0] == 200
+        assert get(f"{url}/health/live")[0] == 200
         for path, word in (("/startup", "started"), ("/ready", "ready"), ("", "ready")):
-            status, body = ask(f"{url}/health{path}")
+            status, body = get(f"{url}/health{path}")
             assert status == 503
             assert body.startswith(f"not {word}: started\nFAIL started: loading a snapshot, 35 MiB")
-        # What keeps Consul's clients from dropping their locks, and what tells ours that it may ask again.
-        assert ask(f"{url}/v1/kv/a") == (500, "No cluster leader")
-        status, body = ask(f"{url}/kv/a")
+        # This response keeps Consul's clients from dropping their locks, and lets kvnode's client
+        # retry.
+        assert get(f"{url}/v1/kv/a") == (500, "No cluster leader")
+        status, body = get(f"{url}/kv/a")
         assert status == 503
         assert "nothing was stored" in body
     finally:
@@ -51,8 +52,8 @@ def test_each_probe_gets_its_answer_and_the_port_is_free_afterwards() -> None:
         probes.close()
 
 
-def test_who_sends_a_value_gets_the_whole_answer() -> None:
-    """Not a broken connection, after which nobody knows whether it was stored."""
+def test_write_with_a_body_gets_a_complete_response() -> None:
+    """After a connection reset, the client could not know whether its write was stored."""
     (port,) = free_ports(1)
     probes = StartupProbeServer("n0", "127.0.0.1", port, None)
     probes.open()
@@ -70,7 +71,7 @@ def test_who_sends_a_value_gets_the_whole_answer() -> None:
         probes.close()
 
 
-def test_who_says_nothing_sensible_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_or_malformed_client_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(startup_probe, "_CLIENT_S", 0.1)
     (port,) = free_ports(1)
     probes = StartupProbeServer("n0", "127.0.0.1", port, None)
@@ -80,13 +81,13 @@ def test_who_says_nothing_sensible_keeps_nobody_waiting(monkeypatch: pytest.Monk
         for rubbish in (b"x", b"\r\n\r\n", b"\x00" * 50_000, b"GET\r\n\r\n"):
             with socket.create_connection(("127.0.0.1", port)) as client:
                 client.sendall(rubbish)
-        assert ask(f"http://127.0.0.1:{port}/health/live")[0] == 200
+        assert get(f"http://127.0.0.1:{port}/health/live")[0] == 200
         silent.close()
     finally:
         probes.close()
 
 
-def test_a_port_that_is_taken_or_not_wanted_is_no_error() -> None:
+def test_port_in_use_or_disabled_is_not_an_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         for port in (taken.getsockname()[1], 0, -1):
             probes = StartupProbeServer("n0", "127.0.0.1", port, None)
@@ -95,7 +96,7 @@ def test_a_port_that_is_taken_or_not_wanted_is_no_error() -> None:
 
 
 @pytest.mark.skipif(tool("openssl") is None, reason="openssl is not installed")
-def test_where_the_node_speaks_https_the_room_does_too(tmp_path: Path) -> None:
+def test_probe_server_uses_https_if_the_node_does(tmp_path: Path) -> None:
     ca, crt, key = certificates(tmp_path, ["127.0.0.1"])
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(crt, key)
@@ -106,15 +107,15 @@ def test_where_the_node_speaks_https_the_room_does_too(tmp_path: Path) -> None:
         with socket.create_connection(("127.0.0.1", port)) as plain:
             plain.sendall(b"GET / HTTP/1.1\r\n\r\n")
         client = ssl.create_default_context(cafile=str(ca))
-        assert ask(f"https://127.0.0.1:{port}/health/live", client)[0] == 200
+        assert get(f"https://127.0.0.1:{port}/health/live", client)[0] == 200
     finally:
         probes.close()
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
-def test_a_node_whose_start_takes_long_says_what_it_does(tmp_path: Path) -> None:
-    """Each sync takes a third of a second; the probes are answered from the first one on."""
+def test_slow_startup_reports_its_progress(tmp_path: Path) -> None:
+    """Each sync takes a third of a second, and probes are served from the first sync on."""
     http, peer = free_ports(2)
     node = Node("kvnode-0", tmp_path, http, peer, ["--bootstrap"])
     node.wrapper = [
@@ -128,7 +129,7 @@ def test_a_node_whose_start_takes_long_says_what_it_does(tmp_path: Path) -> None
         while not seen or seen[-1][0] != 200:
             assert time.monotonic() < deadline, seen
             try:
-                seen.append(ask(f"{node.url}/health/startup"))
+                seen.append(get(f"{node.url}/health/startup"))
             except OSError:
                 time.sleep(0.02)
         waiting = [body for status, body in seen if status == 503]

@@ -1,4 +1,4 @@
-"""A process that a full volume has ended is replaced by one that waits for space (RC-8, RC-70)."""
+"""After a full volume has stopped a process, its replacement waits for space (RC-8, RC-70)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ RESERVE = 16 << 20
 
 @pytest.fixture
 def free(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """What is free at each look; the last number stays."""
+    """The free bytes that successive checks see. The last value repeats."""
     looks = [0]
     monkeypatch.setattr(wait_for_space, "INTERVAL_S", 0.001)
     monkeypatch.setattr(
@@ -31,13 +31,14 @@ def free(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     ("error", "left", "waits"),
     [
         (DiskFull("no space left"), 4096, True),
-        (DiskFailed("1 failed background writes"), 0, True),  # RocksDB does not say why
+        (DiskFailed("1 failed background writes"), 0, True),  # RocksDB does not give the cause
         (DiskFailed("input/output error"), 1 << 30, False),
-        (DiskFull("quota exceeded"), 1 << 30, False),  # nobody could say when that ends
+        # the end of a quota problem cannot be detected
+        (DiskFull("quota exceeded"), 1 << 30, False),
         (CorruptLog("damaged"), 0, False),
     ],
 )
-async def test_only_a_disk_that_failed_on_a_full_volume_is_waited_for(
+async def test_node_waits_only_if_the_volume_is_full(
     free: list[int], error: MustStop, left: int, waits: bool
 ) -> None:
     free[:] = [left]
@@ -48,7 +49,7 @@ async def test_only_a_disk_that_failed_on_a_full_volume_is_waited_for(
     assert bool(told) == waits
 
 
-async def test_it_waits_until_there_is_half_a_reserve_and_only_once(free: list[int]) -> None:
+async def test_node_waits_once_for_half_the_reserve(free: list[int]) -> None:
     assert begin_waiting(DiskFull("no space left"), "data")
     told: list[str] = []
     free[:] = [0, RESERVE // 2 - 1, RESERVE // 2, 0]

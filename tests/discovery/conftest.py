@@ -17,7 +17,7 @@ def server() -> Iterator[DnsServer]:
 
 @pytest.fixture
 def settings(server: DnsServer) -> Callable[..., DiscoverySettings]:
-    """Settings that ask the test server, with time enough for an answer."""
+    """Build settings that query the test server, with a generous timeout."""
 
     def make(name: str = NAME, **changes: Any) -> DiscoverySettings:
         values: dict[str, Any] = {

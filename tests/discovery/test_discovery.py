@@ -17,7 +17,7 @@ def found(*hosts, ttl_s=0.0):
 
 
 class Script:
-    """Rounds with given results; ``gate`` holds them."""
+    """Fake DNS rounds with preset results. ``gate`` delays them."""
 
     def __init__(self, *answers):
         self.answers = list(answers)
@@ -36,13 +36,13 @@ def no_floor(monkeypatch):
     monkeypatch.setattr(module, "TTL_FLOOR_S", 0.0)
 
 
-async def test_static_first_then_dns_without_repetition():
+async def test_static_addresses_precede_dns_without_duplicates():
     script = Script(found("b", "a"))
     discovery = Discovery(replace(DNS, retry_join=("z", "a")), ask=script)
     assert await discovery.lookup() == ["z:8300", "a:8300", "b:8300"]
 
 
-async def test_without_dns_nothing_is_asked():
+async def test_no_query_is_sent_without_join_srv():
     discovery = Discovery(
         DiscoverySettings(retry_join=("a",), peer_port=1), ask=Script(found("never"))
     )
@@ -50,8 +50,8 @@ async def test_without_dns_nothing_is_asked():
 
 
 @pytest.mark.parametrize("failed", [True, False])
-async def test_the_last_good_answer_stays_when_dns_is_ill_or_empty(failed):
-    """RC-56: DNS adds addresses, it takes none away until it names somebody again."""
+async def test_last_result_is_kept_when_dns_fails_or_is_empty(failed):
+    """Only a non-empty DNS result replaces the known addresses (RC-56)."""
     script = Script(found("a", "b"), Answer([], 0.0, "why", failed), found("b"))
     discovery = Discovery(DNS, ask=script)
     assert await discovery.lookup() == ["a:8300", "b:8300"]
@@ -61,7 +61,7 @@ async def test_the_last_good_answer_stays_when_dns_is_ill_or_empty(failed):
     assert (discovery.reason, discovery.failed) == ("", False)
 
 
-async def test_an_answer_is_kept_for_its_ttl_with_a_floor_and_a_ceiling(monkeypatch):
+async def test_result_is_cached_for_its_clamped_ttl(monkeypatch):
     monkeypatch.setattr(module, "TTL_FLOOR_S", 60.0)
     script = Script(found("a", ttl_s=0.0))
     discovery = Discovery(DNS, ask=script)
@@ -100,13 +100,13 @@ async def test_discover_calls_back_later_with_addresses():
     assert await future == (["a:1"], None)
 
 
-async def test_close_ends_what_waits():
+async def test_close_cancels_pending_lookups():
     script = Script(found("a"))
     script.gate.clear()
     discovery = Discovery(DNS, ask=script)
     got = []
     discovery.discover(lambda value, error: got.append((value, error)))
-    while not script.rounds:  # noqa: ASYNC110 - one turn or two
+    while not script.rounds:  # noqa: ASYNC110  # takes one or two iterations
         await asyncio.sleep(0)
     await discovery.close()
     assert got[0][0] is None
@@ -114,13 +114,13 @@ async def test_close_ends_what_waits():
     await discovery.close()
 
 
-def test_a_wrong_static_address_is_refused_at_once():
+def test_invalid_static_address_is_rejected_at_startup():
     with pytest.raises(BadRequest):
         Discovery(DiscoverySettings(retry_join=("a:b",)))
 
 
-async def test_against_a_real_server(server, settings):
-    """Scale from nobody to three pods, then DNS falls ill."""
+async def test_discovery_follows_a_real_server(server, settings):
+    """The Service scales from no pods to three, and then DNS fails."""
     discovery = Discovery(settings())
     assert await discovery.lookup() == []
     server.pods("kvnode", 3)

@@ -19,8 +19,8 @@ def pod(ordinal):
     return f"kvnode-{ordinal}.kvnode.default.svc.cluster.local:8300"
 
 
-async def test_srv_by_full_name_sorted_by_ordinal(server, settings):
-    """The answer's order is random; the seeds' is not."""
+async def test_srv_records_are_sorted_by_ordinal(server, settings):
+    """The server returns the records in random order."""
     server.pods("kvnode", 11)
     answer = await look_up(settings())
     assert [str(seed) for seed in answer.seeds] == [pod(n) for n in range(11)]
@@ -29,7 +29,7 @@ async def test_srv_by_full_name_sorted_by_ordinal(server, settings):
     assert server.queries == [("udp", "_raft._tcp.kvnode.default.svc.cluster.local", "SRV")]
 
 
-async def test_a_service_name_asks_for_the_named_port(server, settings):
+async def test_service_name_queries_the_named_port(server, settings):
     server.pods("kvnode", 2)
     answer = await look_up(settings("kvnode.default.svc.cluster.local"))
     assert [str(seed) for seed in answer.seeds] == [pod(0), pod(1)]
@@ -37,14 +37,14 @@ async def test_a_service_name_asks_for_the_named_port(server, settings):
 
 @pytest.mark.parametrize("name", ["kvnode", "kvnode.default", "_raft._tcp.kvnode"])
 async def test_short_names_are_completed_by_the_search_path(server, settings, name):
-    """Aiodns does not use it."""
+    """The search path is applied by kvnode, because aiodns ignores it."""
     server.pods("kvnode", 2)
     answer = await look_up(settings(name))
     assert [str(seed) for seed in answer.seeds] == [pod(0), pod(1)]
 
 
 async def test_the_bare_name_counts_only_the_peer_port(server, settings):
-    """It answers once per port: three pods with two ports give six records."""
+    """The server returns one record per port, so three pods with two ports give six."""
     full = server.pods("kvnode", 3)
     del server.zone[f"_raft._tcp.{full}", "SRV"]
     answer = await look_up(settings())
@@ -52,7 +52,7 @@ async def test_the_bare_name_counts_only_the_peer_port(server, settings):
 
 
 async def test_addresses_are_the_fallback(server, settings):
-    """A plain host list, IPv4 and IPv6, with the peer port."""
+    """A and AAAA records are combined with the peer port."""
     server.add("kvnode.default.svc.cluster.local", "A", "10.0.0.2", "10.0.0.1")
     server.add("kvnode.default.svc.cluster.local", "AAAA", "fd00::1")
     answer = await look_up(settings())
@@ -63,22 +63,22 @@ async def test_addresses_are_the_fallback(server, settings):
     }
 
 
-async def test_nobody_yet_is_no_failure(server, settings):
-    """No endpoints: NXDOMAIN, the same as no such Service."""
+async def test_nxdomain_is_not_a_failure(server, settings):
+    """A Service without endpoints returns NXDOMAIN, like a missing Service."""
     answer = await look_up(settings())
     assert answer.seeds == []
     assert not answer.failed
     assert "yet" in answer.reason
 
 
-async def test_an_empty_answer_is_no_failure(server, settings):
+async def test_empty_response_is_not_a_failure(server, settings):
     server.add("kvnode.default.svc.cluster.local", "A")
     answer = await look_up(settings())
     assert (answer.seeds, answer.failed) == ([], False)
 
 
-async def test_denials_are_not_remembered(server, settings):
-    """c-ares keeps them in the process for up to an hour: each round has its own resolver."""
+async def test_negative_results_are_not_cached(server, settings):
+    """c-ares caches them for up to an hour, so each round needs its own resolver."""
     assert (await look_up(settings())).seeds == []
     server.pods("kvnode", 1)
     assert len((await look_up(settings())).seeds) == 1
@@ -101,7 +101,7 @@ async def test_a_silent_server_times_out(server, settings):
     assert "in time" in answer.reason
 
 
-async def test_a_round_ends_in_time_whatever_its_queries_do(server, settings):
+async def test_round_respects_its_timeout(server, settings):
     server.silent = True
     started = time.monotonic()
     answer = await look_up(settings(query_timeout_s=60, round_timeout_s=0.5))
@@ -121,7 +121,7 @@ async def test_garbage_is_a_failure(server, settings):
     assert (answer.seeds, answer.failed) == ([], True)
 
 
-async def test_nobody_listening_is_a_failure(server, settings):
+async def test_closed_port_is_a_failure(server, settings):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as unused:
         unused.bind(("127.0.0.1", 0))
         port = unused.getsockname()[1]
@@ -130,16 +130,16 @@ async def test_nobody_listening_is_a_failure(server, settings):
     assert (answer.seeds, answer.failed) == ([], True)
 
 
-async def test_truncated_answers_go_over_tcp(server, settings):
-    """From about twelve pods on; a NetworkPolicy must allow both."""
+async def test_truncated_response_is_retried_over_tcp(server, settings):
+    """This happens from about twelve pods on, so a NetworkPolicy must allow UDP and TCP."""
     server.pods("kvnode", 20)
     server.truncate = True
     assert len((await look_up(settings())).seeds) == 20
     assert ("tcp", "_raft._tcp.kvnode.default.svc.cluster.local", "SRV") in server.queries
 
 
-async def test_foreign_and_useless_targets(server, settings):
-    """A foreign pod is a seed like any other: its introduction tells. No host, no port: no seed."""
+async def test_foreign_targets_are_kept_and_unusable_ones_dropped(server, settings):
+    """The handshake identifies a foreign pod. A record without a host or port is not a seed."""
     name = "_raft._tcp.kvnode.default.svc.cluster.local"
     server.add_srv(name, ("other-0.other.svc", 8300), (".", 8300), ("kvnode-0.k", 0))
     answer = await look_up(settings())
@@ -147,8 +147,8 @@ async def test_foreign_and_useless_targets(server, settings):
 
 
 @pytest.mark.parametrize("name", ["a" * 300, "..", "ü" * 70, "bad name", ""])
-async def test_names_that_cannot_be_asked_for_do_no_harm(server, settings, name):
-    """They come from settings; the node says why and lives on."""
+async def test_invalid_name_is_reported_without_raising(server, settings, name):
+    """The name comes from the settings, and the node keeps running."""
     answer = await look_up(settings(name))
     assert answer.seeds == []
     assert answer.reason
@@ -173,7 +173,7 @@ def test_the_last_search_line_counts(tmp_path):
     assert read_search(tmp_path / "missing") == ()
 
 
-async def test_a_name_server_may_be_named(server, settings):
+async def test_name_server_may_be_given_by_host_name(server, settings):
     port = server.address.rpartition(":")[2]
     server.pods("kvnode", 2)
     assert (await look_up(settings(dns_servers=(f"localhost:{port}",)))).seeds
@@ -183,14 +183,14 @@ async def test_a_name_server_may_be_named(server, settings):
         assert answer.reason.startswith("--dns-servers: the system does not know")
 
 
-def test_every_code_has_words():
+def test_every_error_code_has_a_description():
     assert "yet" in code_text(4)
     assert code_text(999) == "lookup failed with code 999"
 
 
 @pytest.mark.skipif(DNSMASQ is None, reason="dnsmasq is not installed")
-async def test_with_a_real_name_server(tmp_path, settings):
-    """dnsmasq: the same answers from somebody else's implementation."""
+async def test_discovery_works_with_dnsmasq(tmp_path, settings):
+    """An independent DNS implementation gives the same results."""
     async with asyncio.timeout(30):
         process, port = await start_dnsmasq(tmp_path, settings)
     try:
@@ -204,7 +204,7 @@ async def test_with_a_real_name_server(tmp_path, settings):
 
 
 async def start_dnsmasq(tmp_path, settings):
-    """Start it on a port that is free for UDP and TCP, once more if somebody was faster."""
+    """Start dnsmasq on a free port, and retry if another process takes the port first."""
     while True:
         [port] = free_ports(1)
         process = subprocess.Popen(  # noqa: ASYNC220

@@ -1,4 +1,4 @@
-"""``--retry-join``: every spelling of an address, and names that stand for all nodes."""
+"""``--retry-join``: address formats, and names that cover several nodes."""
 
 import asyncio
 
@@ -26,14 +26,14 @@ async def places(*names):
     return discovery, await found
 
 
-async def test_every_address_of_a_name_is_asked():
+async def test_every_address_of_a_name_is_tried():
     _, found = await places("all:8301")
     assert found == ["all:8300", "10.0.0.1:8300", "10.0.0.2:8300", "[fd00::3]:8300", "all:8301"]
     _, found = await places("one", "gone", "10.0.0.9")
     assert found == ["one:8300", "gone:8300", "10.0.0.9:8300"], "names are looked up when dialled"
 
 
-async def test_silence_is_told_by_the_name_that_was_written(monkeypatch):
+async def test_unreachable_address_is_logged_as_configured(monkeypatch):
     monkeypatch.setattr("kvnode.discovery.unreachable.PATIENCE_S", 0.0)
     discovery, _ = await places("all:8301")
     with capture_logs() as logs:
@@ -42,7 +42,7 @@ async def test_silence_is_told_by_the_name_that_was_written(monkeypatch):
     assert [entry["address"] for entry in logs] == ["all:8301"]
 
 
-def test_every_spelling_with_and_without_a_port():
+def test_addresses_are_parsed_with_and_without_a_port():
     values = [
         "kvnode-0",
         "kvnode-1.kvnode:8301",
@@ -64,7 +64,7 @@ def test_every_spelling_with_and_without_a_port():
 
 
 def test_the_order_is_kept_and_repetitions_and_blanks_are_dropped():
-    """Templates produce empty values; people repeat themselves."""
+    """Templates produce empty values."""
     seeds = parse_retry_join(["b", "", " a ", "b:8300"], 8300)
     assert [str(seed) for seed in seeds] == ["b:8300", "a:8300"]
 
@@ -72,7 +72,7 @@ def test_the_order_is_kept_and_repetitions_and_blanks_are_dropped():
 @pytest.mark.parametrize(
     "value", [":8300", "a:port", "a:99999", "a:-1", "[::1", "a b", "a:0", "provider=aws tag_key=x"]
 )
-def test_what_is_no_address_is_refused_by_name(value):
+def test_invalid_address_is_rejected_by_name(value):
     with pytest.raises(BadRequest, match="retry-join"):
         parse_retry_join([value], 8300)
 
@@ -88,6 +88,6 @@ def test_what_is_no_address_is_refused_by_name(value):
         (["a:1"], 8301, {}),
     ],
 )
-def test_consuls_port_stands_for_ours(written, serf_port, found):
+def test_gossip_port_is_mapped_to_the_peer_port(written, serf_port, found):
     beside = peers_beside(parse_retry_join(written, 8300), 8300, serf_port)
     assert {str(seed): str(ours) for seed, ours in beside.items()} == found

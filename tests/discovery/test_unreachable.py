@@ -1,4 +1,4 @@
-"""Addresses where nobody answers are told to the operator, once in a while."""
+"""Unreachable join addresses are logged periodically."""
 
 import asyncio
 
@@ -11,27 +11,27 @@ from kvnode.discovery.unreachable import EVERY_S, PATIENCE_S, SilentAddresses
 REFUSED = "h:8300: connection refused"
 
 
-def told(silence, address, problem, times):
+def logged(silence, address, problem, times):
     with capture_logs() as logs:
         for now in times:
             silence.note(address, problem, now)
     return [(entry["address"], entry["reason"], entry["for_s"]) for entry in logs]
 
 
-def test_after_a_while_and_then_seldom():
+def test_warning_is_delayed_and_then_rate_limited():
     silence = SilentAddresses()
     times = [*range(2 * int(EVERY_S))]
-    assert told(silence, "h", REFUSED, times) == [
+    assert logged(silence, "h", REFUSED, times) == [
         ("h", REFUSED, PATIENCE_S),
         ("h", REFUSED, PATIENCE_S + EVERY_S),
     ]
 
 
-def test_an_answer_ends_it():
+def test_successful_connection_resets_the_timer():
     silence = SilentAddresses()
-    assert not told(silence, "h", REFUSED, [0, PATIENCE_S - 1])
-    assert not told(silence, "h", "", [PATIENCE_S])
-    assert not told(silence, "h", REFUSED, [PATIENCE_S + 1, 2 * PATIENCE_S])
+    assert not logged(silence, "h", REFUSED, [0, PATIENCE_S - 1])
+    assert not logged(silence, "h", "", [PATIENCE_S])
+    assert not logged(silence, "h", REFUSED, [PATIENCE_S + 1, 2 * PATIENCE_S])
 
 
 async def dialled(discovery):
@@ -40,7 +40,7 @@ async def dialled(discovery):
     return await found
 
 
-async def test_consuls_port_is_tried_and_its_silence_is_no_news(monkeypatch):
+async def test_unreachable_gossip_port_is_not_logged(monkeypatch):
     monkeypatch.setattr("kvnode.discovery.unreachable.PATIENCE_S", 0.0)
     discovery = Discovery(DiscoverySettings(retry_join=("h:8301",)))
     assert await dialled(discovery) == ["h:8300", "h:8301"]
@@ -54,7 +54,7 @@ async def test_consuls_port_is_tried_and_its_silence_is_no_news(monkeypatch):
 
 
 @pytest.mark.parametrize("address", ["h:8300", "other:1"])
-async def test_any_other_address_is_told_as_it_is(address, monkeypatch):
+async def test_other_unreachable_addresses_are_logged(address, monkeypatch):
     monkeypatch.setattr("kvnode.discovery.unreachable.PATIENCE_S", 0.0)
     with capture_logs() as logs:
         Discovery(DiscoverySettings(retry_join=("h",))).tried(address, REFUSED)

@@ -1,4 +1,4 @@
-"""The API server's answers, each as a value or as a sentence that says what to do."""
+"""Each response of the API server becomes a value, or an error with advice."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PATCH = ("patch", "pods", "")
 
 @pytest.fixture(scope="module")
 def pki(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Keys are slow to make: once."""
+    """Generate the keys once, because that is slow."""
     return tmp_path_factory.mktemp("api")
 
 
@@ -48,7 +48,7 @@ def settings_for(server: api_server.ApiServer, *rights: tuple[str, str, str]) ->
 
 
 def put(settings: Config, name: str, content: bytes | None) -> None:
-    """Change a file of the service account; None: it is gone."""
+    """Replace a file of the service account, or delete it if ``content`` is None."""
     path = Path(settings.kubernetes_credentials, name)
     if content is None:
         path.unlink()
@@ -78,7 +78,7 @@ async def test_the_size_of_a_statefulset_is_read(server: api_server.ApiServer) -
 async def test_the_token_and_the_ca_are_read_again_for_each_call(
     server: api_server.ApiServer,
 ) -> None:
-    """The kubelet exchanges the token about once an hour."""
+    """The kubelet rotates the token about once an hour."""
     settings = settings_for(server, GET)
     api = ApiServer(settings)
     await api.scale()
@@ -98,7 +98,7 @@ async def test_the_token_and_the_ca_are_read_again_for_each_call(
         ({"replicas": 3, "ordinals": {"start": "x"}}, "has no valid replica count"),
     ],
 )
-async def test_what_is_no_number_is_never_taken_for_one(
+async def test_invalid_replica_count_is_an_error(
     server: api_server.ApiServer, spec: dict[str, object], said: str
 ) -> None:
     server.statefulset("kvnode", 3)
@@ -106,8 +106,8 @@ async def test_what_is_no_number_is_never_taken_for_one(
     assert said in await failure(settings_for(server, GET))
 
 
-async def test_a_statefulset_on_its_way_out_has_no_size(server: api_server.ApiServer) -> None:
-    """Its pods stop, and their volumes may be wanted again."""
+async def test_statefulset_that_is_being_deleted_has_no_size(server: api_server.ApiServer) -> None:
+    """Its pods stop, but their volumes may be used again."""
     settings = settings_for(server, GET)
     found = server.objects["statefulsets", "kvnode"]
     found["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
@@ -116,8 +116,10 @@ async def test_a_statefulset_on_its_way_out_has_no_size(server: api_server.ApiSe
     assert "check kubernetes_statefulset" in await failure(settings)
 
 
-async def test_no_statefulset_is_told_from_no_answer(server: api_server.ApiServer) -> None:
-    """Before the first install there is none, and nothing to scale down. An error stays one."""
+async def test_missing_statefulset_is_distinguished_from_an_error(
+    server: api_server.ApiServer,
+) -> None:
+    """Before the first installation there is no StatefulSet, and nothing to scale down."""
     settings = settings_for(server, GET)
     api = ApiServer(settings)
     assert (await api.find_scale()) == Scale("kvnode", 3, 0)
@@ -128,19 +130,21 @@ async def test_no_statefulset_is_told_from_no_answer(server: api_server.ApiServe
         await api.find_scale()
 
 
-async def test_missing_rights_name_the_role_to_give(server: api_server.ApiServer) -> None:
+async def test_missing_permission_names_the_required_role(server: api_server.ApiServer) -> None:
     said = await failure(settings_for(server))
     assert 'cannot get resource "statefulsets"' in said
     assert "Role with `get` on statefulsets, resourceNames [kvnode]" in said
 
 
 @pytest.mark.parametrize("status", [429, 500, 503, 302])
-async def test_an_ill_api_server_is_no_answer(server: api_server.ApiServer, status: int) -> None:
+async def test_server_error_is_reported_as_retryable(
+    server: api_server.ApiServer, status: int
+) -> None:
     server.fault = status
     assert "will be retried" in await failure(settings_for(server, GET))
 
 
-async def test_a_slow_api_server_is_given_up(server: api_server.ApiServer) -> None:
+async def test_slow_api_server_times_out(server: api_server.ApiServer) -> None:
     settings = settings_for(server, GET)
     server.delay_s = 0.5
     said = await failure(settings, 0.1)
@@ -148,27 +152,27 @@ async def test_a_slow_api_server_is_given_up(server: api_server.ApiServer) -> No
     assert "NetworkPolicy" in said
 
 
-async def test_an_api_server_that_is_down_is_said(server: api_server.ApiServer) -> None:
+async def test_unreachable_api_server_is_reported(server: api_server.ApiServer) -> None:
     settings = settings_for(server, GET)
     await server.stop()
     assert "cannot be reached" in await failure(settings)
 
 
 @pytest.mark.parametrize("turns", range(4))
-async def test_the_stand_in_forgets_nobody_who_comes_as_it_stops(
+async def test_fake_server_closes_connections_that_arrive_during_shutdown(
     server: api_server.ApiServer, turns: int
 ) -> None:
-    """Pods ask it all the time, also in the turn in which a test ends."""
+    """Pods query it constantly, including in the iteration in which a test ends."""
     with socket.create_connection(("127.0.0.1", server.port)):
         for _ in range(turns):
             await asyncio.sleep(0)
         await server.stop()
-    for _ in range(10):  # it hears that the client has gone, and closes
+    for _ in range(10):  # lets it notice the disconnect and close
         await asyncio.sleep(0)
-    gc.collect()  # names what nobody has closed, and a warning is an error here
+    gc.collect()  # an unclosed socket raises a warning, which fails the test
 
 
-async def test_a_stranger_with_another_ca_gets_no_token(
+async def test_server_with_another_ca_does_not_receive_the_token(
     server: api_server.ApiServer, tmp_path: Path
 ) -> None:
     settings = settings_for(server, GET)
@@ -180,9 +184,7 @@ async def test_a_stranger_with_another_ca_gets_no_token(
 
 
 @pytest.mark.parametrize("name", ["token", "ca.crt", "namespace"])
-async def test_a_service_account_that_is_not_mounted_is_said(
-    server: api_server.ApiServer, name: str
-) -> None:
+async def test_missing_service_account_is_reported(server: api_server.ApiServer, name: str) -> None:
     settings = settings_for(server, GET)
     put(settings, name, None)
     said = await failure(settings)
@@ -190,8 +192,7 @@ async def test_a_service_account_that_is_not_mounted_is_said(
     assert "automountServiceAccountToken: true" in said
 
 
-async def test_nonsense_and_floods_are_no_answer() -> None:
-    """Whatever listens there."""
+async def test_malformed_and_oversized_responses_are_errors() -> None:
     answers = [
         b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n[[[[",
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}",
@@ -218,7 +219,7 @@ async def test_nonsense_and_floods_are_no_answer() -> None:
             await failure(settings)
 
 
-async def test_an_open_port_that_says_nothing_is_given_up() -> None:
+async def test_silent_port_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         settings = Config(kubernetes_api=url, kubernetes_statefulset="s", kubernetes_namespace="x")
@@ -234,14 +235,16 @@ async def test_the_own_pod_is_labelled_and_keeps_its_other_labels(
     assert server.labels("kvnode-1") == labels
 
 
-async def test_a_label_without_the_right_says_which(server: api_server.ApiServer) -> None:
+async def test_labelling_without_permission_names_the_permission(
+    server: api_server.ApiServer,
+) -> None:
     with pytest.raises(ApiServerFailed, match="`patch` on pods"):
         await ApiServer(settings_for(server, GET), timeout_s=30.0).label_pod(
             {"kvnode/leader": "true"}
         )
 
 
-async def test_closing_answers_whoever_waits(server: api_server.ApiServer) -> None:
+async def test_close_completes_pending_callbacks(server: api_server.ApiServer) -> None:
     server.delay_s = 5.0
     api = ApiServer(settings_for(server, GET), timeout_s=30.0)
     answers: list[object] = []

@@ -1,4 +1,4 @@
-"""Where the API server is, and what a pod's name says."""
+"""The API server's address, and the ordinal in a pod's name."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from kvnode.ports import Scale
         ),
     ],
 )
-def test_the_api_server_is_where_every_pod_is_told(environ: dict[str, str], url: str) -> None:
+def test_api_server_address_comes_from_the_environment(environ: dict[str, str], url: str) -> None:
     assert default_api(environ) == url
 
 
@@ -50,15 +50,15 @@ def test_only_the_statefulsets_own_pods_have_an_ordinal(name: str, ordinal: int 
     assert Scale("kv", 3, 0).ordinal(name) == ordinal
 
 
-def test_who_is_one_too_many() -> None:
+def test_pods_beyond_the_replica_count_are_surplus() -> None:
     names = [f"kv-{n}" for n in range(5)]
     assert [n for n in names if Scale("kv", 3, 0).is_surplus(n)] == ["kv-3", "kv-4"]
     assert [n for n in names if Scale("kv", 3, 1).is_surplus(n)] == ["kv-4"]
     assert not Scale("kv", 3, 0).is_surplus("kv-read-4")
 
 
-def test_nobody_is_too_many_where_everything_was_stopped() -> None:
-    """Scaled to 0 and back, every member is still one."""
+def test_no_pod_is_surplus_at_zero_replicas() -> None:
+    """Scaling to 0 and back must keep every member."""
     assert not any(Scale("kv", 0, 0).is_surplus(f"kv-{n}") for n in range(5))
 
 
@@ -71,7 +71,7 @@ def test_nobody_is_too_many_where_everything_was_stopped() -> None:
         ({"kubernetes_leader_label": True}, "no effect without --kubernetes-statefulset"),
     ],
 )
-def test_settings_that_cannot_work_are_said(settings: dict[str, Any], said: str) -> None:
+def test_ineffective_settings_are_reported(settings: dict[str, Any], said: str) -> None:
     doubts = kubernetes_doubts(Config(node_name="kv-1", **settings))
     assert said in doubts
     assert bool(said) == bool(doubts)

@@ -1,4 +1,4 @@
-"""Secrets that a Job makes: once, kept, and with rights to nothing else. Against the stand-in API server."""
+"""A Job creates each Secret once, with minimal permissions. The tests use a fake API server."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ def secrets(server: api_server.ApiServer, *rights: tuple[str, str, str]) -> Secr
     return Secrets(ApiServer(Config(kubernetes_api=server.url, kubernetes_credentials=str(folder))))
 
 
-async def test_a_peer_secret_is_made_once_and_kept(server: api_server.ApiServer) -> None:
-    """A new one at an upgrade would part the pods that have it from those that have not."""
+async def test_peer_secret_is_created_once_and_kept(server: api_server.ApiServer) -> None:
+    """A new secret during an upgrade would separate the new pods from the old ones."""
     job = secrets(server)
     assert await job.ensure_peer_secret("kv-peers", "secret") == "Secret kv-peers: made"
     made = server.secret("kv-peers")["secret"]
@@ -70,8 +70,10 @@ async def test_secret_for_running_pods_still_accepts_peers_without_one(
     assert (parsed.none_accepted, parsed.proving is None) == (is_running, is_running)
 
 
-async def test_tokens_are_made_once_and_missing_ones_added(server: api_server.ApiServer) -> None:
-    """A new one would lock out whoever has it; what is said names none of them."""
+async def test_tokens_are_created_once_and_missing_ones_are_added(
+    server: api_server.ApiServer,
+) -> None:
+    """Replacing a token would lock out its users. The message contains no token."""
     job = secrets(server)
     assert await job.ensure_tokens("kv-peers", ["management"]) == "Secret kv-peers: made"
     made = server.secret("kv-peers")
@@ -83,8 +85,8 @@ async def test_tokens_are_made_once_and_missing_ones_added(server: api_server.Ap
     assert server.secret("kv-peers")["management"] == made["management"]
 
 
-async def test_two_jobs_at_once_agree(server: api_server.ApiServer) -> None:
-    """The one that comes second takes what the first one made."""
+async def test_concurrent_jobs_agree_on_the_secret(server: api_server.ApiServer) -> None:
+    """The second Job uses the Secret that the first one created."""
     server.delay_s = 0.02
     said = await asyncio.gather(
         *(secrets(server).ensure_peer_secret("kv-peers", "secret") for _ in range(5))
@@ -93,7 +95,7 @@ async def test_two_jobs_at_once_agree(server: api_server.ApiServer) -> None:
 
 
 async def test_two_jobs_that_add_the_same_token_agree(server: api_server.ApiServer) -> None:
-    """Whoever has read the first one's token can go on with it."""
+    """A client that has read the first Job's token can keep using it."""
     await secrets(server).ensure_tokens("kv-peers", ["management"])
     server.delay_s = 0.02
     jobs = (secrets(server).ensure_tokens("kv-peers", ["management", "jobs"]) for _ in range(4))
@@ -104,10 +106,10 @@ async def test_two_jobs_that_add_the_same_token_agree(server: api_server.ApiServ
     ]
 
 
-async def test_a_certificate_is_made_that_peers_accept(
+async def test_generated_certificate_is_accepted_by_peers(
     server: api_server.ApiServer, tmp_path: Path
 ) -> None:
-    """For every name, signed by the CA that is beside it, whose key is in a Secret of its own."""
+    """It covers every name and is signed by the bundled CA, whose key is in a separate Secret."""
     assert await secrets(server).ensure_certificate(REQUEST) == "Secret kv-tls: made"
     data = server.secret("kv-tls")
     assert data.keys() == {"tls.crt", "tls.key", "ca.crt"}
@@ -140,7 +142,7 @@ async def test_a_certificate_is_made_that_peers_accept(
 async def test_a_certificate_is_renewed_by_the_same_ca(
     server: api_server.ApiServer, was: CertificateRequest, why: str
 ) -> None:
-    """Peers with the old one and with the new one must go on trusting each other."""
+    """Peers with the old and the new certificate must keep trusting each other."""
     job = secrets(server)
     await job.ensure_certificate(was)
     before = server.secret("kv-tls")
@@ -153,7 +155,7 @@ async def test_a_certificate_is_renewed_by_the_same_ca(
 
 
 async def test_without_its_ca_a_certificate_is_not_renewed(server: api_server.ApiServer) -> None:
-    """A new CA would part pods that have it from those that have not."""
+    """A new CA would separate the new pods from the old ones."""
     job = secrets(server)
     await job.ensure_certificate(REQUEST._replace(days=20))
     before = server.secret("kv-tls")
@@ -164,8 +166,10 @@ async def test_without_its_ca_a_certificate_is_not_renewed(server: api_server.Ap
     assert ("secrets", "kv-tls-ca") not in server.objects
 
 
-async def test_missing_rights_and_strange_secrets_are_said(server: api_server.ApiServer) -> None:
-    """With what to do about it."""
+async def test_missing_permissions_and_foreign_secrets_are_reported(
+    server: api_server.ApiServer,
+) -> None:
+    """Each error includes advice."""
     with pytest.raises(ApiServerFailed, match="Role with `create` on secrets"):
         await secrets(server, ("get", "secrets", "kv-peers")).ensure_peer_secret("kv-peers", "s")
     server.objects["secrets", "kv-peers"] = {"data": {"secret": "not base64!"}}
@@ -179,8 +183,8 @@ async def test_missing_rights_and_strange_secrets_are_said(server: api_server.Ap
 
 
 @pytest.mark.slow
-async def test_the_command_does_what_the_chart_asks_of_it(server: api_server.ApiServer) -> None:
-    """As the Job calls it; exit code 1 and a reason when the API server is down."""
+async def test_command_works_with_the_arguments_of_the_chart(server: api_server.ApiServer) -> None:
+    """It exits with 1 and a reason if the API server is down."""
     folder = server.account("job", *RIGHTS)
     words = [
         sys.executable, "-m", "kvnode", "kubernetes", "ensure-secrets", "--kubernetes-api", server.url,

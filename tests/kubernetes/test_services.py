@@ -1,4 +1,4 @@
-"""Services of Kubernetes in the registry: what is copied, and a real node that does it."""
+"""Catalog sync: how Kubernetes Services become instances, and a real node that syncs them."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ SYNC = "consul.hashicorp.com/service-"
 
 
 def service(name: str = "web", *, ports: Any = None, **spec: Any) -> dict[str, Any]:
-    """A Service that is to be copied."""
+    """Return a Service that is annotated for sync."""
     ports = ports or [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]
     metadata = {"name": name, "namespace": "default", "annotations": {SYNC + "sync": "true"}}
     return {"metadata": metadata, "spec": {"ports": ports, **spec}}
 
 
 def endpoints(owner: str = "web", *ready: str, other: str = "10.0.0.9") -> dict[str, Any]:
-    """Its pods, of which one is not ready."""
+    """Return the EndpointSlice of a Service, including one pod that is not ready."""
     return {
         "metadata": {"name": f"{owner}-1", "labels": {"kubernetes.io/service-name": owner}},
         "ports": [{"name": "admin", "port": 8081}, {"name": "http", "port": 8080}],
@@ -51,7 +51,7 @@ def addresses(given: dict[str, Any], **annotations: str) -> set[tuple[str, int]]
     return {(one.address, one.port) for one in found.values()}
 
 
-def test_pods_that_are_ready_with_their_own_port() -> None:
+def test_ready_pods_are_registered_with_their_own_port() -> None:
     assert addresses(service()) == {("10.0.0.1", 8080), ("10.0.0.8", 8080)}
 
 
@@ -59,11 +59,11 @@ def test_pods_that_are_ready_with_their_own_port() -> None:
     ("port", "number"),
     [("admin", 8081), ("81", 8081), ("9999", 9999), ("none", 8080), ("99999", 8080), ("²", 8080)],
 )
-def test_the_port_that_the_annotation_names(port: str, number: int) -> None:
+def test_annotation_selects_the_port(port: str, number: int) -> None:
     assert addresses(service(), port=port) == {("10.0.0.1", number), ("10.0.0.8", number)}
 
 
-def test_an_address_that_is_reached_from_outside_comes_first() -> None:
+def test_external_address_takes_precedence_over_pods() -> None:
     given = service(type="LoadBalancer")
     given["status"] = {
         "loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"hostname": "lb.example"}]}
@@ -73,7 +73,7 @@ def test_an_address_that_is_reached_from_outside_comes_first() -> None:
     assert addresses(service(type="LoadBalancer")) == {("10.0.0.1", 8080), ("10.0.0.8", 8080)}
 
 
-def test_names_tags_and_metadata_of_the_annotations() -> None:
+def test_annotations_set_name_tags_and_metadata() -> None:
     given = service(externalIPs=["192.0.2.2"])
     given["metadata"]["annotations"] |= {
         SYNC + "name": "shop", SYNC + "tags": "a, b,,a", SYNC + "meta-team": "red",
@@ -87,13 +87,13 @@ def test_names_tags_and_metadata_of_the_annotations() -> None:
 
 
 @pytest.mark.parametrize("sync", ["false", "", "0", "no"])
-def test_only_services_that_ask_for_it(sync: str) -> None:
+def test_only_annotated_services_are_synced(sync: str) -> None:
     assert not addresses(service(), sync=sync)
     assert not instances([{"metadata": {"name": "a"}, "spec": {}}], [])
 
 
 class Lists:
-    """An API server that has these Services."""
+    """A fake API server that returns the given Services."""
 
     def __init__(self, *services: Any) -> None:
         self.services = list(services)
@@ -105,7 +105,7 @@ class Lists:
         return self.services if path.endswith("/services") else []
 
 
-async def test_one_that_cannot_be_copied_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rejected_service_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubernetes_services, "INTERVAL_S", 0.005)
     replica = FakeReplica()
     write = replica.write
@@ -140,7 +140,7 @@ async def test_one_that_cannot_be_copied_holds_up_no_other(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_a_node_copies_them_and_keeps_them_while_the_api_server_is_ill(
+async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
     tmp_path: Path,
 ) -> None:
     async with ApiServer(tmp_path) as api:
@@ -185,7 +185,9 @@ async def test_a_node_copies_them_and_keeps_them_while_the_api_server_is_ill(
             assert await is_("web", "10.0.0.1", "10.0.0.8")
 
 
-async def test_many_copies_are_compared_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_many_services_are_compared_over_several_iterations(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(kubernetes_services, "COMPARED_AT_ONCE", 50)
     replica, counted = FakeReplica(), Counted()
     api: Any = Lists(*[service(f"s{number}", externalIPs=["192.0.2.1"]) for number in range(ROWS)])
