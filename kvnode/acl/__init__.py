@@ -1,16 +1,15 @@
-"""Access rules as in Consul: who may read, list or write what.
+"""Consul-compatible ACLs: policies, roles and tokens, and their evaluation.
 
-A *policy* is a text with rules (``rules``): for keys, nodes, services, sessions and events by name or by
-prefix, and for the cluster as a whole. A *token* has policies, directly or by *roles*; whoever shows its
-secret may do what they allow. All of these are replicated rows of the store, which keeps them unread
-(``store.commands.acl``); ``documents`` says what is in them, and ``directory`` finds them.
+A *policy* is a document of rules. A rule grants access to keys, nodes, services, sessions or events by
+name or prefix, or to a cluster-wide resource. A *token* links to policies directly or through *roles*,
+and a request that presents the token's secret has their permissions. All of these objects are
+replicated rows that the store does not interpret (``kvnode.store.commands.acl``).
 
-=============  ===============================================================================
-``authorizer``  answers whether the rules of one token allow something
-``commands``    what each command of the store needs
-``seen``        the store as the owner of a token may see it: reads need no further question
-=============  ===============================================================================
+- ``rules`` parses policies, and ``templates`` defines the templated policies.
+- ``models`` defines the stored objects, ``lookup`` finds them, and ``sizes`` limits them.
+- ``authorizer`` decides whether a token's rules allow an access.
+- ``permissions`` lists the permissions that each command requires.
+- ``filtered_store`` hides the rows that a token may not read.
 
-Everything here is pure: it has no clock and no network, and decides by the store alone. Who asks, and when,
-is the business of ``kvnode.auth.enforcer``.
+This package has no clock and does no I/O. ``kvnode.auth.enforcer`` applies it to requests.
 """

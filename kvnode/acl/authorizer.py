@@ -1,4 +1,4 @@
-"""Answers whether the rules of a token allow something."""
+"""Decides whether the rules of a token allow an access."""
 
 from __future__ import annotations
 
@@ -12,15 +12,17 @@ from kvnode.acl.rules import Access, Rule
 from kvnode.store.encoding.records import successor
 
 _NEVER_BY_DEFAULT: Final = frozenset({"acl"})
-"""What ``default_policy = "allow"`` does not allow: it would give everybody the management of tokens."""
+"""Resources that ``default_policy = "allow"`` excludes. Otherwise any client could manage tokens."""
 _FEW_KEYS: Final = 1000
-"""So many are sooner judged one by one than the ranges of a large policy are found."""
+"""Up to this many keys, checking each one is cheaper than computing the readable ranges of a large
+policy.
+"""
 _FEW_RULES: Final = 500
-"""So many are merged anew for each token, in less than a millisecond."""
+"""Up to this many rules are merged without a cache, which takes less than a millisecond."""
 
 
-class _Names:
-    """The rules for one kind of names: the name itself counts before prefixes, the longest prefix first."""
+class _ResourceRules:
+    """The rules for one resource. An exact match takes precedence, and then the longest prefix."""
 
     __slots__ = ("exact", "lengths", "prefixes")
 
@@ -49,35 +51,35 @@ class _Names:
 
 
 Note = Callable[[str, Access, bytes], None]
-"""Told of an access that no rule speaks of: resource, access, name."""
+"""Called with the resource, access and name of each access that only the default policy allows."""
 
 
 Range = tuple[bytes, bytes | None]
-"""The first name, and the first one behind; None: there is no end."""
+"""The inclusive start and exclusive end of a range of names. The end is None if it is unbounded."""
 
 
-class _Merged:
-    """Rules by their resources. Tokens with the same rules may share it."""
+class _MergedRules:
+    """Rules grouped by resource. Tokens with the same rules can share an instance."""
 
     __slots__ = ("names", "readable")
 
     def __init__(self, rules: Iterable[Rule]) -> None:
-        self.names: dict[str, _Names] = {}
+        self.names: dict[str, _ResourceRules] = {}
         self.readable: dict[bool, tuple[Range, ...]] = {}
-        """See ``Authorizer.readable_keys``; by whether the default is to allow."""
+        """Caches ``Authorizer.readable_keys`` for each value of ``default_allow``."""
         for resource, name, is_prefix, access in rules:
             names = self.names.get(resource)
             if names is None:
-                names = self.names[resource] = _Names()
+                names = self.names[resource] = _ResourceRules()
             names.add(name.encode("utf-8", "surrogateescape"), access, is_prefix=is_prefix)
 
 
-_merge_many: Final = lru_cache(maxsize=8)(_Merged)
-"""Remembered, since each login makes a node meet all tokens anew."""
+_merge_many: Final = lru_cache(maxsize=8)(_MergedRules)
+"""Large rule sets are cached, because every login makes a node resolve all tokens again."""
 
 
 class Authorizer:
-    """All rules of a token together, and what holds where there is none."""
+    """The merged rules of a token, together with the default policy."""
 
     def __init__(
         self,
@@ -96,7 +98,7 @@ class Authorizer:
         self._default_allow = default_allow
         self._note = note
         given = tuple(rules)
-        merged = _Merged(given) if len(given) <= _FEW_RULES else _merge_many(given)
+        merged = _MergedRules(given) if len(given) <= _FEW_RULES else _merge_many(given)
         self._names, self._readable = merged.names, merged.readable
 
     def allows(self, resource: str, access: Access, name: bytes = b"") -> bool:
@@ -106,7 +108,7 @@ class Authorizer:
         return self._default(resource, access, name) if found is None else found >= access
 
     def allows_below(self, prefix: bytes, access: Access) -> bool:
-        """Whether ``access`` to every key that begins with ``prefix`` is allowed, known or not."""
+        """Whether ``access`` is allowed for every possible key under ``prefix``."""
         names = self._names.get("key")
         if names is None:
             return self._default("key", access, prefix)
@@ -121,7 +123,7 @@ class Authorizer:
 
     def allows_any(self, resource: str, access: Access) -> bool:
         """Whether ``access`` is allowed for at least one name of a resource."""
-        names = self._names.get(resource) or _Names()
+        names = self._names.get(resource) or _ResourceRules()
         granted = (*names.exact.values(), *names.prefixes.values())
         by_default = self._default_allow and b"" not in names.prefixes
         return by_default or any(each >= access for each in granted)
@@ -154,7 +156,9 @@ class Authorizer:
 
     @property
     def takes_notes(self) -> bool:
-        """Whether somebody wants to know what is only allowed by default: then each is to be asked for."""
+        """Whether accesses allowed by default are audited. Callers must then check each key
+        individually.
+        """
         return self._note is not None
 
     def readable_keys(self) -> tuple[Range, ...]:
@@ -164,16 +168,15 @@ class Authorizer:
         return self._readable[self._default_allow]
 
     def are_readable(self, keys: Sequence[bytes]) -> bytes:
-        """Return 1 for each key that may be read, and 0 for each other."""
+        """Return one byte per key: 1 if the key may be read, and 0 otherwise."""
         if len(keys) <= _FEW_KEYS or self.takes_notes:
             return bytes([self.allows("key", Access.READ, key) for key in keys])
         bounds = [bound for each in self.readable_keys() for bound in each if bound is not None]
         return bytes([bisect_right(bounds, key) & 1 for key in keys])
 
     def _find_readable(self) -> tuple[Range, ...]:
-        names = self._names.get("key") or _Names()
-        # What holds for a name can only be different from what holds for the one before it where a prefix
-        # begins or ends, or where a rule names just this one.
+        names = self._names.get("key") or _ResourceRules()
+        # The decision can change only at the start or end of a prefix, or around an exact rule.
         bounds = {b"", *names.prefixes, *names.exact, *[name + b"\0" for name in names.exact]}
         bounds |= {end for prefix in names.prefixes if (end := successor(prefix)) is not None}
         found: list[Range] = []

@@ -1,11 +1,11 @@
 """A read-only view of the store that contains only the rows that one token may read.
 
-Every read, list, history and feed finds its rows through an engine. The engine in this module filters them by
-the ACLs, so no read can forget to, and indexes are those of visible rows. A table that is not named here
-appears empty.
+Every read, list, history and feed gets its rows from an engine. The engine in this module filters them
+by the ACLs, so no read can omit the check, and indexes are computed from visible rows. A table that is
+not listed here appears empty.
 
-A filtered view cannot tell a hidden row from a missing one. Use it to choose what to return, never to decide
-anything else: code that computes a status or skips a write authorizes the request and then reads
+A filtered view cannot distinguish a hidden row from a missing one. Use it only to select the data to
+return. Code that computes a status or skips a write must authorize the request and then read
 ``unfiltered_registry``.
 """
 
@@ -49,8 +49,8 @@ from kvnode.store.results import TxnOutcome
 from kvnode.store.store import Store
 from kvnode.store.view import View
 
-Test = Callable[[Authorizer, bytes, bytes], bool]
-"""Whether a row, raw key and record, may be seen."""
+RowFilter = Callable[[Authorizer, bytes, bytes], bool]
+"""Decides from a row's raw key and record whether the row is visible."""
 
 _SERVICE: Final = b"service."
 _SHARED_INDEXES: Final = frozenset(
@@ -117,8 +117,8 @@ def _never(_authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
 _BY_KEY: Final = frozenset(
     {records.KV, records.TOMBSTONES, records.TREE_TOMBSTONES, records.DELAYS, records.TTLS}
 )
-"""The tables whose rows are found by a key alone."""
-_TESTS: Final[dict[int, Test]] = {
+"""The tables whose raw keys consist of the table byte and a KV key."""
+_FILTERS: Final[dict[int, RowFilter]] = {
     table[0]: test
     for table, test in {
         **dict.fromkeys(_BY_KEY, _key),
@@ -131,7 +131,7 @@ _TESTS: Final[dict[int, Test]] = {
         records.SERVICES: _service,
         records.CHECKS: _check,
         records.INDEXES: _index,
-        # These lead to rows above, or say nothing of anybody's data.
+        # These rows only refer to rows of the tables above, or contain no user data.
         records.BY_NAME: _always,
         records.BY_SERVICE: _always,
         records.PARAMETERS: _always,
@@ -147,16 +147,16 @@ def _visible(
     *,
     reverse: bool,
 ) -> Rows:
-    """Yield the rows of a scan that may be seen.
+    """Yield the visible rows of a scan.
 
-    Hidden keys are jumped over: there may be millions of them, and nobody else has a turn before the next
-    row.
+    Hidden key ranges are skipped with a seek. They can hold millions of rows, and the event loop is
+    blocked until the next row is yielded.
     """
     table = start[:1]
     if table not in _BY_KEY or stop is None or stop > key_range(table, b"")[1]:
         with closing(scan(start, stop, reverse=reverse)) as rows:
             for raw, record in rows:
-                if _TESTS.get(raw[0], _never)(authorizer, raw, record):
+                if _FILTERS.get(raw[0], _never)(authorizer, raw, record):
                     yield raw, record
         return
     ranges = authorizer.readable_keys()
@@ -171,21 +171,21 @@ def _visible(
                     yield from rows
 
 
-def _shown(authorizer: Authorizer, raw: bytes, record: bytes | None) -> bytes | None:
-    """Return a record if it may be seen."""
-    is_seen = record is not None and _TESTS.get(raw[0], _never)(authorizer, raw, record)
-    return record if is_seen else None
+def _if_visible(authorizer: Authorizer, raw: bytes, record: bytes | None) -> bytes | None:
+    """Return the record if it is visible, and None otherwise."""
+    is_visible = record is not None and _FILTERS.get(raw[0], _never)(authorizer, raw, record)
+    return record if is_visible else None
 
 
 class _Snapshot:
-    """What may be seen of one moment."""
+    """An engine snapshot that contains only the visible rows."""
 
     def __init__(self, whole: EngineSnapshot, authorizer: Authorizer) -> None:
         self.whole = whole
         self.authorizer = authorizer
 
     def get(self, raw: bytes) -> bytes | None:
-        return _shown(self.authorizer, raw, self.whole.get(raw))
+        return _if_visible(self.authorizer, raw, self.whole.get(raw))
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         return _visible(self.authorizer, self.whole.scan, start, stop, reverse=reverse)
@@ -194,7 +194,7 @@ class _Snapshot:
         self.whole.close()
 
 
-class _Registry(Registry):
+class _FilteredCatalog(Registry):
     """The visible part of the catalog."""
 
     __slots__ = ("_whole",)
@@ -211,29 +211,29 @@ class _Registry(Registry):
         return self._whole.checks_of(node, service_id)
 
 
-class _View(View):
-    """What may be seen of one moment, for long reads."""
+class _FilteredView(View):
+    """A point-in-time view that contains only the visible rows."""
 
     __slots__ = ()
 
     def each_row(self, start: bytes, stop: bytes) -> Iterator[Row | None]:
-        """Yield rows; hidden ones take a step each as well, so that they hold up nobody."""
+        """Yield the rows of a range, or None for each hidden row, so that the caller can still pause."""
         snapshot = cast("_Snapshot", self._snapshot)
         for row in View(snapshot.whole, self.meta).each_row(start, stop):
-            is_seen = row is not None and _shown(snapshot.authorizer, *row) is not None
-            yield row if is_seen else None
+            is_visible = row is not None and _if_visible(snapshot.authorizer, *row) is not None
+            yield row if is_visible else None
 
     @property
     def authorizer(self) -> Authorizer:
         return cast("_Snapshot", self._snapshot).authorizer
 
     def unfiltered(self) -> View:
-        """Return the same moment without the filter. It is closed together with this view."""
+        """Return the same view without the filter. It is closed together with this view."""
         return View(cast("_Snapshot", self._snapshot).whole, self.meta)
 
     def registry(self) -> Registry:
         """Return the visible nodes, services and checks."""
-        return _Registry(self._snapshot, self.each_row, self.unfiltered().registry())
+        return _FilteredCatalog(self._snapshot, self.each_row, self.unfiltered().registry())
 
     def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
         """Evaluate a transaction that ``judge_transaction`` has authorized."""
@@ -241,15 +241,15 @@ class _View(View):
         return visible(self.authorizer, (yield from self.unfiltered().evaluating(command)))
 
 
-class _Engine:
-    """What may be seen of a store's engine, whichever that is by then. There is nothing to write with."""
+class _FilteredEngine:
+    """A read-only, filtered view of the store's current engine, which a restore can replace."""
 
     def __init__(self, store: Store, authorizer: Authorizer) -> None:
         self._store = store
         self._authorizer = authorizer
 
     def get(self, raw: bytes) -> bytes | None:
-        return _shown(self._authorizer, raw, self._store.engine.get(raw))
+        return _if_visible(self._authorizer, raw, self._store.engine.get(raw))
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         return _visible(self._authorizer, self._store.engine.scan, start, stop, reverse=reverse)
@@ -259,30 +259,30 @@ class _Engine:
 
 
 class SeenStore(ReadableStore):
-    """The store through the eyes of one token. For reads alone."""
+    """The store as one token may read it."""
 
     __slots__ = ("_authorizer", "_whole", "engine")
 
     engine: ReadableEngine
 
     def __init__(self, whole: Store, authorizer: Authorizer, viewer: str) -> None:
-        """Look at a store; ``viewer`` is who looks."""
+        """Filter ``whole`` with ``authorizer``. See ``ReadableStore`` for ``viewer``."""
         super().__init__(viewer)
         self._whole = whole
         self._authorizer = authorizer
-        self.engine = _Engine(whole, authorizer)
+        self.engine = _FilteredEngine(whole, authorizer)
 
     @property
     def _meta(self) -> Meta:
         """The store's current meta record, without the key count, which would reveal hidden keys."""
-        return self._whole.meta._replace(count=UNKNOWN)
+        return self._whole.meta._replace(count=_UNKNOWN_COUNT)
 
     @property
     def restored_index(self) -> int:
         """The index of the last restore, or 0."""
         return self._whole.restored_index
 
-    def _ask(self, key: bytes) -> None:
+    def _require_read(self, key: bytes) -> None:
         if not self._authorizer.allows("key", Access.READ, key):
             raise PermissionDenied(lacks=str(Need("key", Access.READ, key)))
 
@@ -290,17 +290,17 @@ class SeenStore(ReadableStore):
         """Return a key, or None.
 
         Raises:
-            PermissionDenied: Whether it exists or not.
+            PermissionDenied: The token may not read the key, regardless of whether it exists.
         """
-        self._ask(key)
+        self._require_read(key)
         return self._whole.get(key)
 
     def key_index(self, pair: KVPair) -> int:
-        """Index of a read of one key."""
+        """Return the index that a read of this key reports."""
         return self._whole.key_index(pair)
 
     def events(self) -> tuple[Event, ...]:
-        """Return the newest events, oldest first."""
+        """Return the visible user events, oldest first."""
         allows = self._authorizer.allows
         return tuple(
             [
@@ -312,7 +312,7 @@ class SeenStore(ReadableStore):
 
     def registry(self) -> Registry:
         """Return the visible nodes, services and checks."""
-        return _Registry(self.engine, None, self._whole.registry())
+        return _FilteredCatalog(self.engine, None, self._whole.registry())
 
     def evaluate(self, command: Txn) -> TxnOutcome:
         """Evaluate a transaction that ``judge_transaction`` has authorized."""
@@ -320,12 +320,12 @@ class SeenStore(ReadableStore):
         return visible(self._authorizer, self._whole.evaluate(command))
 
     def view(self) -> View:
-        """Open a view of this moment, for reads that may be long."""
-        return _View(self.engine.snapshot(), self._meta, self.restored_index)
+        """Open a filtered point-in-time view. The caller must close it."""
+        return _FilteredView(self.engine.snapshot(), self._meta, self.restored_index)
 
     def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:
-        """Return a key's newest revisions; raises as ``get``."""
-        self._ask(key)
+        """Return a key's newest revisions. Raises ``PermissionDenied`` like ``get``."""
+        self._require_read(key)
         return super().history(key, limit=limit, bytes_max=bytes_max)
 
     def changes(
@@ -336,29 +336,30 @@ class SeenStore(ReadableStore):
         rows_max: int = 1000,
         bytes_max: int = 512 * 1024,
     ) -> Changes:
-        """Return the changes under a prefix behind a point, in order.
+        """Return the visible changes under a prefix after ``since``, in order.
 
-        Hidden ones count toward ``rows_max``, so that they hold up nobody. So an answer that is not
-        complete may name one in its ``position``, and ``whole`` may be False for one: neither is to be shown.
+        Hidden changes count toward ``rows_max``, so that they cannot block the event loop. The
+        ``position`` and ``whole`` fields of an incomplete page can therefore reveal a hidden key and
+        must not be sent to the client.
         """
-        is_seen = partial(self._authorizer.allows, "key", Access.READ)
+        is_visible = partial(self._authorizer.allows, "key", Access.READ)
         whole = self._whole
-        return changes(whole.engine, whole.meta, since, prefix, rows_max, bytes_max, is_seen)
+        return changes(whole.engine, whole.meta, since, prefix, rows_max, bytes_max, is_visible)
 
     def sees_below(self, prefix: bytes) -> bool:
-        """Whether no key under a prefix is hidden."""
+        """Whether every key under a prefix is visible."""
         return self._authorizer.allows_below(prefix, Access.READ)
 
     def as_of(self, key: bytes, index: int) -> KVPair | None:
-        """Return a key as it was at an index; raises as ``get``."""
-        self._ask(key)
+        """Return a key as it was at an index. Raises ``PermissionDenied`` like ``get``."""
+        self._require_read(key)
         return super().as_of(key, index)
 
 
 def _authorizer_of(source: ReadableStore | View) -> Authorizer | None:
     if isinstance(source, SeenStore):
         return source._authorizer
-    return source.authorizer if isinstance(source, _View) else None
+    return source.authorizer if isinstance(source, _FilteredView) else None
 
 
 def may_see(source: ReadableStore | View, need: Need) -> bool:
@@ -382,14 +383,14 @@ def unfiltered_registry(source: ReadableStore | View) -> Registry:
     """Return the whole catalog behind a store or view. The caller must authorize what it reveals."""
     if isinstance(source, SeenStore):
         return source._whole.registry()
-    return (source.unfiltered() if isinstance(source, _View) else source).registry()
+    return (source.unfiltered() if isinstance(source, _FilteredView) else source).registry()
 
 
 def judge(store: ReadableStore, needs: Iterable[Need]) -> None:
-    """Refuse what the owner of a store's view may not do.
+    """Require permissions of the token behind a store. An unfiltered store has all permissions.
 
     Raises:
-        PermissionDenied: Just that.
+        PermissionDenied: The token lacks one of the permissions.
     """
     if isinstance(store, SeenStore):
         for need in needs:
@@ -397,14 +398,14 @@ def judge(store: ReadableStore, needs: Iterable[Need]) -> None:
 
 
 def judge_transaction(store: ReadableStore, command: Txn) -> None:
-    """The same for a transaction that is evaluated.
+    """Authorize a read-only transaction for the token behind a store.
 
     Raises:
-        OperationsDenied: Some of it is not allowed.
+        OperationsDenied: Some operations are not allowed.
     """
     if isinstance(store, SeenStore):
         judge_operations(store._authorizer, command, store._whole)
 
 
-UNKNOWN: Final = -1
-"""``Meta.count`` where hidden keys must not be counted."""
+_UNKNOWN_COUNT: Final = -1
+"""The value of ``Meta.count`` in a filtered store, which must not count hidden keys."""

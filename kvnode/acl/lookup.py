@@ -1,4 +1,4 @@
-"""Finds tokens, policies and roles, and what they allow, in the rows of the store."""
+"""Looks up tokens, policies and roles in the store, and resolves a token's rules."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ MANAGEMENT: Final = Policy(
         + [f'{resource} = "write"\n' for resource in WHOLE]
     ),
 )
-"""The policy that is there without a row."""
-_FIND: Final = (
+"""The built-in management policy, which is not stored."""
+_DISCOVERY_RULES: Final = (
     Rule("node", "", True, Access.READ),
     Rule("service", "", True, Access.READ),
 )
-"""What identities may do: find all services."""
+"""The rules that let a service identity discover all nodes and services."""
 _NAME: Final = re.compile(rb'"name":("(?:[^"\\]|\\.)*")')
 _PLAIN_SECRET: Final = re.compile(rb'"secret":"(\w+)"')
 
@@ -139,7 +139,7 @@ def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
     for name, *datacenters in grants.services:
         if datacenter not in (datacenters or (datacenter,)):
             continue
-        yield from _FIND
+        yield from _DISCOVERY_RULES
         for service in (name, f"{name}-sidecar-proxy"):
             yield Rule("service", service, False, Access.WRITE)
             yield Rule(INTENTION, service, False, Access.READ)
@@ -153,29 +153,29 @@ def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
 
 
 def find(source: Source, kind: type[D], row_id: str) -> D | None:
-    """Return a token by its accessor, a policy or a role by its id."""
+    """Return the object of a kind with this ID, or None. A token's ID is its accessor."""
     row = read_acl_row(source.get, KINDS[kind], row_id)
     return None if row is None else from_row(kind, row)
 
 
 def find_policy(source: Source, policy_id: str) -> Policy | None:
-    """Return a policy, the built-in one included."""
+    """Return a policy by ID, including the built-in one."""
     return MANAGEMENT if policy_id == MANAGEMENT_ID else find(source, Policy, policy_id)
 
 
 def find_all(source: Source, kind: type[D], since: str = "") -> Iterator[D]:
-    """Yield all of a kind in the order of their ids; ``since``: from this one on."""
+    """Yield the objects of a kind in ID order, starting at the ID ``since``."""
     for row in read_acl_rows(source, KINDS[kind], since):
         yield from_row(kind, row)
 
 
 def find_named(source: Source, kind: type[N], name: str) -> N | None:
-    """Return the policy or role with a name, the built-in one included. All are looked at."""
+    """Return the policy or role with a name, including the built-in policy. This scans all of them."""
     if name == MANAGEMENT.name and isinstance(MANAGEMENT, kind):
         return MANAGEMENT
-    mark = json.dumps(name).encode()  # only those that mention it are read in full
+    needle = json.dumps(name).encode()  # only rows that contain the name are decoded
     for row in read_acl_rows(source, KINDS[kind]):
-        if mark in row.document and (found := from_row(kind, row)).name == name:
+        if needle in row.document and (found := from_row(kind, row)).name == name:
             return found
     return None
 
@@ -210,27 +210,28 @@ class NameIndex:
 
 def binding_rule_rows(source: Source, method: str) -> list[AclRow]:
     """Return the rows of an auth method's binding rules, without decoding any rule."""
-    mark = b'"method":' + json.dumps(method).encode()
-    return [row for row in read_acl_rows(source, KINDS[BindingRule]) if mark in row.document]
+    needle = b'"method":' + json.dumps(method).encode()
+    return [row for row in read_acl_rows(source, KINDS[BindingRule]) if needle in row.document]
 
 
 def find_by_secret(source: Source, secret: str) -> Token | None:
-    """Return the token with this secret, which is ``hashed``: how long it takes says nothing about any."""
+    """Return the token with this ``hashed`` secret. Looking up the hash prevents timing attacks."""
     row = read_acl_row(source.get, SECRET, secret)
     token = None if row is None else find(source, Token, row.document.decode())
-    # A restore may bring the former secret of a token that was made anew.
+    # A restore can bring back the old secret of a token that has since been recreated.
     return token if token is not None and token.secret == secret else None
 
 
 def each_logged_in(source: Source, method: str) -> Iterator[tuple[str, str] | None]:
-    """Yield accessor and secret of the tokens that an auth method gave, and None for each other token.
+    """Yield the accessor and hashed secret of each token from an auth method, and None for other
+    tokens.
 
-    There may be thousands, so they are not decoded: ``to_document`` has one spelling, and within a text each
-    quote is escaped.
+    There can be thousands of tokens, so they are matched without decoding. That is safe because
+    ``to_document`` has a canonical format and escapes quotes in strings.
     """
-    mark = b'"auth_method":' + json.dumps(method).encode()
+    needle = b'"auth_method":' + json.dumps(method).encode()
     for row in read_acl_rows(source, KINDS[Token]):
-        if mark in row.document:
+        if needle in row.document:
             plain = _PLAIN_SECRET.search(row.document)
             yield row.row_id, plain[1].decode() if plain else from_row(Token, row).secret
         else:
@@ -238,7 +239,7 @@ def each_logged_in(source: Source, method: str) -> Iterator[tuple[str, str] | No
 
 
 def has_rules(source: Source) -> bool:
-    """Whether there is anything but tokens for management."""
+    """Whether any ACL objects other than management tokens exist."""
     kinds: tuple[type[Policy | Role | AuthMethod | BindingRule], ...]
     kinds = (Policy, Role, AuthMethod, BindingRule)
     return any(next(read_acl_rows(source, KINDS[kind]), None) is not None for kind in kinds) or any(

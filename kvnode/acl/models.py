@@ -1,4 +1,4 @@
-"""Tokens, policies and roles, and how they are kept: JSON in rows of ``kvnode.store.commands.acl``."""
+"""The ACL objects, and their encoding as JSON documents in the rows of ``kvnode.store.commands.acl``."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ D = TypeVar("D", "Token", "Policy", "Role", "AuthMethod", "BindingRule")
 MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """Id of the policy that allows everything."""
 ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
-"""Accessor of the token that holds for requests without one."""
+"""Accessor of the anonymous token, which applies to requests without a token."""
 ANONYMOUS: Final = "anonymous"
-"""Its secret."""
+"""The secret of the anonymous token."""
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
-"""Ids that begin so are nobody's to choose."""
+"""Clients may not choose IDs with this prefix."""
 HIDDEN: Final = "<hidden>"
-"""Shown instead of a secret: only its hash is kept."""
+"""Returned in place of a secret, because only the secret's hash is stored."""
 
 
 class Policy(NamedTuple):
-    """Rules with a name."""
+    """A named set of rules."""
 
     row_id: str
     name: str
@@ -37,21 +37,22 @@ class Policy(NamedTuple):
 
 
 class Grants(NamedTuple):
-    """Where a token or a role gets its rules from."""
+    """The sources of the rules of a token or role."""
 
     policies: tuple[str, ...] = ()
-    """Ids."""
+    """Policy IDs."""
     services: tuple[tuple[str, ...], ...] = ()
-    """Services that it is: it may register them, and find everything. Each a name, and the datacenters that
-    it was written with."""
+    """Service identities, each a name followed by datacenters. An identity may register its service and
+    discover all others.
+    """
     nodes: tuple[tuple[str, str], ...] = ()
-    """Name and datacenter of nodes that it is."""
+    """Node identities, each a name and a datacenter."""
     templates: tuple[tuple[str, ...], ...] = ()
-    """Templated policies (``templates``): each a template, the name that it is for, and datacenters."""
+    """Templated policies (``templates``), each a template name, its variable, and datacenters."""
 
 
 class Role(NamedTuple):
-    """What several tokens have in common."""
+    """A named set of grants that several tokens can share."""
 
     row_id: str
     name: str
@@ -62,42 +63,42 @@ class Role(NamedTuple):
 
 
 class Token(NamedTuple):
-    """Who somebody is. Its id is the accessor, which may be seen; the secret is known to its owner alone."""
+    """An ACL token. Its ID is the accessor, which is not confidential."""
 
     row_id: str
     secret: str
-    """``hashed``."""
+    """The ``hashed`` secret."""
     description: str = ""
     grants: Grants = Grants()
     roles: tuple[str, ...] = ()
-    """Ids."""
+    """Role IDs."""
     local: bool = False
     created: str = ""
-    """A time, as Consul writes it."""
+    """A timestamp in Consul's format."""
     expires: str = ""
     auth_method: str = ""
-    """Which method made it by a login; empty: none did."""
+    """The auth method that issued the token at a login, or empty."""
     create_index: int = 0
     modify_index: int = 0
 
     def is_over(self, now: datetime) -> bool:
-        """Whether its time has passed, by the clock of whoever asks."""
+        """Whether the token has expired at ``now``."""
         return bool(self.expires) and datetime.fromisoformat(self.expires) <= now
 
 
 class AuthMethod(NamedTuple):
-    """How somebody may prove who it is, to get a token. Its id is its name."""
+    """A way to exchange external credentials for a token. Its ID is its name."""
 
     row_id: str
     type: str
     """``jwt`` or ``kubernetes``."""
     description: str = ""
     token_ttl_ns: int = 0
-    """How long its tokens live; 0: until they log out."""
+    """The lifetime of its tokens. With 0, they are valid until logout."""
     locality: str = ""
     """``global`` makes ``Local`` false in its tokens. There is one datacenter, so nothing else changes."""
     config: str = "{}"
-    """JSON, as it came."""
+    """The configuration as the client sent it, in JSON."""
     create_index: int = 0
     modify_index: int = 0
     display_name: str = ""
@@ -108,19 +109,19 @@ BIND_TYPES: Final = ("service", "role", "node", "policy", TEMPLATED)
 
 
 class BindingRule(NamedTuple):
-    """What whoever logs in by a method gets, if the rule selects it."""
+    """Grants a role, policy or identity to the logins of an auth method that match a selector."""
 
     row_id: str
     method: str
     bind_type: str
     """One of ``BIND_TYPES``."""
     bind_name: str
-    """With ``${…}`` for what is known of who logs in."""
+    """May contain ``${…}`` placeholders for attributes of the authenticated identity."""
     selector: str = ""
-    """A filter expression; empty: everybody."""
+    """A filter expression. If empty, it matches every login."""
     description: str = ""
     bind_variable: str = ""
-    """The name that a templated policy is for, with ``${…}``."""
+    """The variable of a templated policy. It may contain ``${…}`` placeholders."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -134,38 +135,38 @@ KINDS: Final[dict[type[Document], str]] = {
     BindingRule: "binding-rule",
 }
 SECRET: Final = "secret"
-"""Rows by the hash of a secret, which hold the token's accessor."""
+"""The kind of the rows that map the hash of a secret to the token's accessor."""
 BOOTSTRAP: Final = ("bootstrap", "done")
-"""The row that says that the first token was made."""
+"""Kind and ID of the row that records that the ACL system was bootstrapped."""
 
 
 def hashed(secret: str) -> str:
-    """Return what is kept of a secret. They are random, so there is nothing to guess and no salt."""
+    """Return the stored hash of a secret. Secrets are random, so no salt is needed."""
     return sha256(secret.encode("utf-8", "surrogateescape")).hexdigest()
 
 
 def to_document(value: Document) -> bytes:
-    """Return what is kept of a value, beside its id and indexes."""
-    members = value._asdict()
+    """Encode an object as JSON, without its ID, indexes and empty fields."""
+    fields = value._asdict()
     for name in ("row_id", "create_index", "modify_index"):
-        del members[name]
-    if "grants" in members:
-        members["grants"] = value.grants._asdict()  # type: ignore[union-attr]  # it has that member
-    said = {name: member for name, member in members.items() if member}
-    return json.dumps(said, separators=(",", ":"), sort_keys=True).encode()
+        del fields[name]
+    if "grants" in fields:
+        fields["grants"] = value.grants._asdict()  # type: ignore[union-attr]  # it has that member
+    non_empty = {name: field for name, field in fields.items() if field}
+    return json.dumps(non_empty, separators=(",", ":"), sort_keys=True).encode()
 
 
 def from_row(kind: type[D], row: AclRow) -> D:
-    """Return the value in a row; members that this version does not know are left out.
+    """Decode a row. Fields that this version does not know are ignored.
 
     Raises:
-        CorruptLog: It cannot be read.
+        CorruptLog: The document is corrupt.
     """
     try:
-        members = json.loads(row.document)
+        fields = json.loads(row.document)
         known: dict[str, Any] = {
-            name: tuple(member) if isinstance(member, list) else member
-            for name, member in members.items()
+            name: tuple(field) if isinstance(field, list) else field
+            for name, field in fields.items()
             if name in kind._fields
         }
         if "grants" in known:
@@ -182,14 +183,14 @@ def from_row(kind: type[D], row: AclRow) -> D:
             **known,
         )
     except (ValueError, TypeError, AttributeError) as error:
-        raise CorruptLog(f"the {KINDS[kind]} {row.row_id} is not readable") from error
+        raise CorruptLog(f"the {KINDS[kind]} {row.row_id} is corrupt") from error
 
 
 def put(value: Document) -> AclPut:
-    """Return the row of a value."""
+    """Return the write that stores an object."""
     return AclPut(KINDS[type(value)], value.row_id, to_document(value))
 
 
 def token_rows(token: Token) -> list[AclPut]:
-    """Return the rows of a token: its own, and one by which its secret is found."""
+    """Return the writes that store a token and the index row for its secret."""
     return [put(token), AclPut(SECRET, token.secret, token.row_id.encode())]

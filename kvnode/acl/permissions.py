@@ -1,4 +1,4 @@
-"""What each command of the store needs, so that no way into the log is without a check."""
+"""The permissions that each store command requires. Every client write is authorized against this table."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ from kvnode.store.results import TxnOutcome
 
 
 class Need(NamedTuple):
-    """Access to one name, or to a resource without names."""
+    """A required permission: an access level on a resource and, if the resource has names, on one name."""
 
     resource: str
     access: Access
     name: bytes = b""
     below: bool = False
-    """To every key that begins with the name."""
+    """Require the access for every key that starts with ``name``."""
 
     def is_met(self, authorizer: Authorizer) -> bool:
-        """Whether the rules allow it. ``list`` is required only under the key-list policy."""
+        """Whether the rules grant this permission. ``list`` is required only under the key-list policy."""
         if self.access is Access.LIST and not authorizer.requires_list:
             return True
         if self.below:
@@ -43,16 +43,16 @@ class Need(NamedTuple):
         return authorizer.allows(self.resource, self.access, self.name)
 
     def judge(self, authorizer: Authorizer) -> None:
-        """Refuse what the rules do not allow.
+        """Require this permission.
 
         Raises:
-            PermissionDenied: Just that.
+            PermissionDenied: The rules do not grant it.
         """
         if not self.is_met(authorizer):
             raise PermissionDenied(lacks=str(self))
 
     def __str__(self) -> str:
-        """Name it for the log: ``key:write on app/x``."""
+        """Format the permission for the log, such as ``key:write on app/x``."""
         name = self.name.decode("utf-8", "replace")
         where = f" on {name}{'…' if self.below else ''}" if self.name or self.below else ""
         return f"{self.resource}:{self.access.name.lower()}{where}"
@@ -60,8 +60,7 @@ class Need(NamedTuple):
 
 Needs = Callable[[Any, ReadableStore], Iterator[Need]]
 _Owners = Callable[[], list[Node]]
-"""Returns the nodes with the ids that a command names. It looks at all nodes, so it is asked only if need be.
-"""
+"""Returns the nodes with the IDs that a command uses. It scans all nodes, so it is called lazily."""
 
 
 def _key(command: Any, _: ReadableStore) -> Iterator[Need]:
@@ -90,31 +89,31 @@ def _session(command: SessionDestroy, store: ReadableStore) -> Iterator[Need]:
 def _register(
     command: Register, store: ReadableStore, owners: _Owners | None = None
 ) -> Iterator[Need]:
-    """Write what is registered, and what it replaces."""
+    """Require write access to the registered records and to those that they replace."""
     registry = Registry(store.engine)
     yield from _set_node(command, registry, owners)
     service = command.service
     if service is not None:
         yield Need("service", Access.WRITE, service.name.encode())
         former = registry.service(command.node, service.service_id)
-        if former is not None:  # it may get another name
+        if former is not None:  # the service may be renamed
             yield Need("service", Access.WRITE, former.name.encode())
     for check in command.checks:
-        is_judged = service is not None and check.service_id == service.service_id
-        yield from _set_check(check, registry, is_judged=is_judged)
+        is_covered = service is not None and check.service_id == service.service_id
+        yield from _set_check(check, registry, is_covered=is_covered)
 
 
-def _set_check(check: Check, registry: Registry, *, is_judged: bool) -> Iterator[Need]:
-    """Write the check's service, or its node; ``is_judged``: the service is written as well."""
+def _set_check(check: Check, registry: Registry, *, is_covered: bool) -> Iterator[Need]:
+    """Require write on the check's service or node. ``is_covered`` means that the service is covered."""
     replaced = registry.check(check.node, check.check_id)
-    if replaced is not None:  # it may be that of another service
+    if replaced is not None:  # it may belong to another service
         yield _of_check(registry, replaced)
-    if not is_judged or not check.service_id:
+    if not is_covered or not check.service_id:
         yield _of_check(registry, check)
 
 
 def _set_node(command: Register, registry: Registry, owners: _Owners | None) -> Iterator[Need]:
-    """Write the node, unless it is there and stays as it is."""
+    """Require write on the node, unless it exists and remains unchanged."""
     record, known = command.record, registry.node(command.node)
     if record is None:
         return
@@ -122,11 +121,11 @@ def _set_node(command: Register, registry: Registry, owners: _Owners | None) -> 
         as_known = record._replace(create_index=known.create_index, modify_index=known.modify_index)
         if command.skip_node_update or as_known == known:
             return
-        yield _of_node(known.name)  # its name may be spelt otherwise
+        yield _of_node(known.name)  # the stored name may differ in case
     yield _of_node(command.node)
     if record.node_id and (known is None or known.node_id != record.node_id):
         for other in owners() if owners else registry.nodes_with([record.node_id]):
-            if other.node_id == record.node_id:  # this gets a new name, and what is on it goes
+            if other.node_id == record.node_id:  # a rename removes the old node's records
                 yield _of_node(other.name)
 
 
@@ -176,15 +175,17 @@ NEEDS: Final[dict[type[Command], Needs]] = {
     AutopilotSet: lambda *_: iter([Need("operator", Access.WRITE)]),
     AclWrite: lambda *_: iter([Need("acl", Access.WRITE)]),
 }
-"""By class of command; of a transaction see ``judge_operations``. What is not here is not for clients."""
+"""The permissions by command class. Clients may not send other commands. For ``Txn`` see
+``judge_operations``.
+"""
 
 
 def rests_on_records(command: Command, store: ReadableStore) -> bool:
-    """Whether it depends on what is registered what is needed: this node may not know the newest yet."""
+    """Whether the required permissions depend on stored records, which may be stale on this node."""
     if isinstance(command, Txn):
         return any(op.record is not None and op.verb in WRITING_VERBS for op in command.ops)
     if isinstance(command, SessionDestroy):
-        return store.session(command.session_id) is None  # it never gets another node
+        return store.session(command.session_id) is None  # a session's node never changes
     return isinstance(command, (Register, Deregister, UpdateCheck))
 
 
@@ -264,23 +265,25 @@ def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
 
     A stored result may be older than the rules, and a cluster below ``HIDDEN_LEVEL`` returns whole trees.
     """
-    is_seen = authorizer.are_readable([pair.key for pair in outcome.pairs])
+    is_visible = authorizer.are_readable([pair.key for pair in outcome.pairs])
     records = [
-        found._replace(position=is_seen.count(1, 0, found.position))
+        found._replace(position=is_visible.count(1, 0, found.position))
         for found in outcome.records
         if to_read(found.record.one).is_met(authorizer)
     ]
-    return outcome._replace(pairs=tuple(compress(outcome.pairs, is_seen)), records=tuple(records))
+    return outcome._replace(
+        pairs=tuple(compress(outcome.pairs, is_visible)), records=tuple(records)
+    )
 
 
 def _of_operation(
     op: TxnOp, store: ReadableStore, set_before: set[bytes], owners: _Owners
 ) -> Iterator[Need]:
-    """``set_before``: raw keys of services that earlier operations write; it is added to."""
+    """Yield an operation's permissions. ``set_before`` collects the services that earlier ones write."""
     if op.record is None:
         yield _of_key(op)
     elif op.verb == Verb.GET:
-        # What is not there goes by the names in the question. If it comes meanwhile, it is judged once more.
+        # A missing record is authorized by the requested names, and again if it appears meanwhile.
         node = op.record.node
         found: Record | None
         if node is not None and node.node_id:
@@ -293,8 +296,8 @@ def _of_operation(
     else:
         check, service = op.record.check, op.record.service
         if check is not None:
-            is_judged = service_key(check.node, check.service_id) in set_before
-            yield from _set_check(check, Registry(store.engine), is_judged=is_judged)
+            is_covered = service_key(check.node, check.service_id) in set_before
+            yield from _set_check(check, Registry(store.engine), is_covered=is_covered)
             return
         yield from _register(registering(op.record), store, owners)
         if service is not None:
@@ -302,7 +305,7 @@ def _of_operation(
 
 
 def to_read(record: Record) -> Need:
-    """Return what it needs to be told of a node, a service or a check."""
+    """Return the permission that is required to read a node, service or check."""
     match record:
         case Node():
             return Need("node", Access.READ, record.name.encode())
@@ -317,7 +320,7 @@ def to_read(record: Record) -> Need:
 def _of_key(op: TxnOp) -> Need:
     if op.verb == Verb.GET_TREE:
         return Need("key", Access.LIST, op.key)
-    # That a key does not exist is told to those who might create it, as in Consul.
+    # As in Consul, ``check-not-exists`` requires write access.
     writes = op.verb in WRITING_VERBS or op.verb == Verb.CHECK_NOT_EXISTS
     access = Access.WRITE if writes else Access.READ
     return Need("key", access, op.key, below=op.verb == Verb.DELETE_TREE)

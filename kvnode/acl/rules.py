@@ -22,12 +22,12 @@ from kvnode.gocompat.go_text import quote
 
 
 class Access(IntEnum):
-    """What a rule allows. Each level includes those before it."""
+    """An access level. Each level includes the lower ones."""
 
     DENY = 0
     READ = 1
     LIST = 2
-    """To list a prefix, where ``enable_key_list_policy`` asks for it."""
+    """Allows listing the keys under a prefix. It is required only if ``enable_key_list_policy`` is set."""
     WRITE = 3
 
 
@@ -37,18 +37,18 @@ class Rule(NamedTuple):
     resource: str
     """One of ``NAMED`` or ``WHOLE``."""
     name: str
-    """What it is about; empty for a resource without names."""
+    """The name or prefix that the rule applies to. Empty for a resource without names."""
     is_prefix: bool
-    """Whether it holds for everything whose name begins so."""
+    """Whether the rule applies to every name that starts with ``name``."""
     access: Access
 
 
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
-"""Resources with names: a rule for one name or for a prefix of names."""
+"""Resources whose rules apply to one name or to a prefix of names."""
 WHOLE: Final = ("acl", "keyring", "mesh", "operator", "peering")
 """Resources without names."""
 INTENTION: Final = "intention"
-"""Comes from the member ``intentions`` of a rule for a service, and from nowhere else."""
+"""A pseudo-resource that is derived from the ``intentions`` attribute of service rules."""
 
 _LEVELS: Final = {access.name.lower(): access for access in Access}
 
@@ -92,7 +92,7 @@ def parse_stored_rules(text: str) -> ParsedRules:
     otherwise the last value. A rule without a valid level denies.
 
     Raises:
-        ValueError: The text is neither HCL nor JSON. ``directory.rules_of`` rejects every token that has
+        ValueError: The text is neither HCL nor JSON. ``lookup.rules_of`` rejects every token that has
             such a policy.
     """
     try:

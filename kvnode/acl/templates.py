@@ -1,7 +1,7 @@
-"""Policies that are written for a name: ``builtin/service`` for what one service needs, and so on.
+"""Templated policies: built-in policies with a name as their variable, such as ``builtin/service``.
 
-A token or role names one of them and gives the name. ``builtin/workload-identity`` is missing: there is
-nothing here that it could protect.
+A token or role links a template and supplies the name. ``builtin/workload-identity`` is omitted,
+because kvnode has no resource that it could protect.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from kvnode.acl.rules import Rule, parse_rules
 from kvnode.gocompat.go_text import quote
 
 NAME: Final = "{{.Name}}"
-"""Stands for the name, as in Consul's templates."""
+"""The placeholder for the name, as in Consul's templates."""
 
 
 class Template(NamedTuple):
-    """One of them."""
+    """A templated policy."""
 
     description: str
     text: str
-    """Rules, with ``NAME`` in them."""
+    """The rules, which may contain the placeholder ``NAME``."""
 
     @property
     def is_named(self) -> bool:
-        """Whether it needs a name."""
+        """Whether the template requires a name."""
         return NAME in self.text
 
 
 def _rules(*rules: str) -> str:
-    """Write rules as Consul does, each from ``resource name level`` or ``resource level``."""
+    """Format rules, each given as ``resource name level`` or ``resource level``, in Consul's HCL style."""
     lines = []
     for rule in rules:
         resource, *name, level = rule.split(" ")
@@ -47,30 +47,30 @@ def _rules(*rules: str) -> str:
     return "\n".join(lines)
 
 
-_FIND: Final = ("node_prefix * read", "service_prefix * read")
+_DISCOVERY_RULES: Final = ("node_prefix * read", "service_prefix * read")
 TEMPLATES: Final = {
     "builtin/service": Template(
-        "Registers one service and its sidecar proxy, and finds all services.",
-        _rules(f"service {NAME} write", f"service {NAME}-sidecar-proxy write", *_FIND),
+        "Allows registering one service and its sidecar proxy, and discovering all services.",
+        _rules(f"service {NAME} write", f"service {NAME}-sidecar-proxy write", *_DISCOVERY_RULES),
     ),
     "builtin/node": Template(
-        "Registers one node, and finds all services.",
+        "Allows registering one node, and discovering all services.",
         _rules(f"node {NAME} write", "service_prefix * read"),
     ),
     "builtin/dns": Template(
-        "Answers DNS queries for nodes, services and prepared queries.",
-        _rules(*_FIND, "query_prefix * read"),
+        "Allows DNS lookups for nodes, services and prepared queries.",
+        _rules(*_DISCOVERY_RULES, "query_prefix * read"),
     ),
     "builtin/api-gateway": Template(
-        "Registers one API gateway, and finds all services.",
-        _rules("mesh read", *_FIND, f"service {NAME} write"),
+        "Allows registering one API gateway, and discovering all services.",
+        _rules("mesh read", *_DISCOVERY_RULES, f"service {NAME} write"),
     ),
     "builtin/nomad-server": Template(
-        "What a Nomad server needs, the management of tokens included.",
+        "Grants the permissions of a Nomad server, including token management.",
         _rules("acl write", "agent_prefix * read", "node_prefix * read", "service_prefix * write"),
     ),
     "builtin/nomad-client": Template(
-        "What a Nomad client needs.",
+        "Grants the permissions of a Nomad client.",
         _rules("agent_prefix * read", "node_prefix * read", "service_prefix * write"),
     ),
 }
@@ -101,12 +101,12 @@ def template_variable(template: str, name: str) -> str:
 
 
 def rules_for(template: str, name: str) -> Iterator[Rule]:
-    """Yield the rules of a template for a name; none for a template that is not known."""
+    """Yield the rules of a template for a name. An unknown template has no rules."""
     for rule in _parsed(template):
         yield rule._replace(name=rule.name.replace(NAME, name))
 
 
 @lru_cache(maxsize=len(TEMPLATES))
 def _parsed(template: str) -> tuple[Rule, ...]:
-    # The name is put in afterwards, so that none can add rules.
+    # The name is substituted after parsing, so that it cannot inject rules.
     return parse_rules(TEMPLATES[template].text) if template in TEMPLATES else ()

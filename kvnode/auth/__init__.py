@@ -1,13 +1,14 @@
 """Authentication and ACL enforcement that depend on a running node.
 
-``kvnode.acl`` is pure: it evaluates policies against the rows of a store. This package adds the parts that
-need a clock, the replica or the log, and that do not depend on URLs or JSON.
+``kvnode.acl`` is pure: it evaluates policies against the rows of a store. This package adds the parts
+that need a clock, the replica or the log, and that do not depend on HTTP routes.
 
 A client logs in by sending a bearer token to an auth method. The method verifies it and produces an
-*identity*, and the method's binding rules turn that identity into the rights of a new token. A login needs no
-token, so each of its steps has a limit (``kvnode.limits``).
+*identity*, and the method's binding rules turn that identity into the permissions of a new token. A
+login needs no token, so each of its steps has a limit (``kvnode.limits``).
 
 =================  =============================================================================
+``enforcer``       resolves the token of each request and authorizes the request
 ``audit``          the audit log: which token did what, from which address and through which route
 ``freshness``      how long a node without a leader may authorize stale reads with its local ACLs
 ``scope``          which requests share a namespace of idempotency keys
@@ -16,9 +17,11 @@ token, so each of its steps has a limit (``kvnode.limits``).
 ``authenticator``  verifies a bearer token, and limits how many are verified concurrently
 ``jwts``           verifies a JWT and extracts its claims
 ``key_sets``       fetches and caches the signing keys of an issuer (JWKS)
-``token_review``   asks a Kubernetes API server about a service account token
+``token_review``   verifies a service account token with a Kubernetes API server
 ``fetch``          the HTTP client of the last two, whose errors never contain credentials
-``bindings``       computes the names that binding rules give to an identity
+``identity``       the result of verifying a bearer token
+``selectors``      decides which binding rules match an identity
+``bindings``       computes the roles, policies and identities that those rules grant
 =================  =============================================================================
 
 Secrets are never logged. A token is identified by its accessor ID.

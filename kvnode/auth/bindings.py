@@ -1,4 +1,4 @@
-"""Computes what binding rules give to an identity."""
+"""Computes the roles, policies and identities that binding rules grant to a login."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Binding(NamedTuple):
     name: str
     """The name of the role, policy, service, node or template."""
     variable: str = ""
-    """The name that a templated policy is for."""
+    """The variable of a templated policy."""
 
 
 def check_rule(rule: BindingRule, config: MethodConfig) -> None:

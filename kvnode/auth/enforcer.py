@@ -89,33 +89,32 @@ class AccessControl:
         settings: AclSettings,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Begin with an empty token cache."""
         self._replica = replica
         self._default_policy = settings.acl_default_policy
         self._datacenter = settings.datacenter
         self._requires_list = settings.acl_enable_key_list_policy
         self.audit = AuditLog(settings.acl_audit)
         self.freshness = AclFreshness(replica, clock)
-        self._without = settings.acl_default_token or ANONYMOUS
+        self._default_secret = settings.acl_default_token or ANONYMOUS
         """The secret that applies to requests without a token."""
         management = settings.acl_initial_management
         self._management = hashed(management) if management else ""
-        self._callers: dict[str, _Resolved] = {}
+        self._token_cache: dict[str, _Resolved] = {}
         """The token cache, by secret. Every ACL change empties it."""
         self._as_of = -1
 
-    # -- who asks -------------------------------------------------------------------------------------
+    # -- authentication -------------------------------------------------------------------------------
 
     def token(self, secret: str) -> Token:
-        """Return whose secret it is.
+        """Return the token that has this secret.
 
         Raises:
-            PermissionDenied: Nobody's.
+            PermissionDenied: The secret is unknown, or the token has expired.
         """
         return self._find(secret).token
 
     def built_in(self) -> list[Token]:
-        """Return the tokens that are there without a row."""
+        """Return the built-in tokens, which are not stored."""
         found = [Token(ANONYMOUS_ID, hashed(ANONYMOUS), "Anonymous Token")]
         if self._management:
             grants = Grants((MANAGEMENT_ID,))
@@ -124,17 +123,19 @@ class AccessControl:
 
     def _find(self, secret: str) -> _Resolved:
         as_of = read_acl_index(self._replica.store.engine.get)
-        if as_of != self._as_of or len(self._callers) >= _CACHED_TOKENS_MAX:
-            self._callers.clear()
+        if as_of != self._as_of or len(self._token_cache) >= _CACHED_TOKENS_MAX:
+            self._token_cache.clear()
             self._as_of = as_of
-        found = self._callers.get(secret)
+        found = self._token_cache.get(secret)
         if found is None:
-            found = self._callers[secret] = self._meet(hashed(secret or self._without))
+            found = self._token_cache[secret] = self._resolve(
+                hashed(secret or self._default_secret)
+            )
         if found.token.expires and found.token.is_over(datetime.now(UTC)):
             raise PermissionDenied("ACL not found")
         return found
 
-    def _meet(self, key: str) -> _Resolved:
+    def _resolve(self, key: str) -> _Resolved:
         store = self._replica.store
         token = find_by_secret(store.engine, key)
         if token is None:
@@ -157,7 +158,7 @@ class AccessControl:
 
         The token in the node's own settings cannot have been deleted, so it needs no confirmation.
         """
-        return self.freshness.is_fresh or hashed(secret or self._without) == self._management
+        return self.freshness.is_fresh or hashed(secret or self._default_secret) == self._management
 
     def is_management(self, secret: str) -> bool:
         """Whether a token has the global-management policy in the local ACLs, directly or by a role."""
@@ -168,10 +169,10 @@ class AccessControl:
         roles = [find(self._replica.store.engine, Role, role_id) for role_id in token.roles]
         return any(MANAGEMENT_ID in each.grants.policies for each in (token, *roles) if each)
 
-    # -- what it may do -------------------------------------------------------------------------------
+    # -- authorization --------------------------------------------------------------------------------
 
     def store(self, secret: str) -> SeenStore:
-        """Return the store as the owner of a secret may see it."""
+        """Return the store, filtered by the ACLs of the token with this secret."""
         return self._find(secret).store
 
     def check(self, caller: Caller, needs: Iterable[Need]) -> None:
@@ -188,7 +189,7 @@ class AccessControl:
             self.audit.granted(caller, self._find(caller.secret).token.row_id, required)
 
     def allows(self, secret: str, need: Need) -> bool:
-        """Whether the owner of a secret may do something; raises as ``token``."""
+        """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown."""
         return need.is_met(self._find(secret).authorizer)
 
     def permit(
@@ -205,12 +206,14 @@ class AccessControl:
             BadRequest: A transaction reads trees that the token's rules split into too many ranges.
         """
         found = self._find(caller.secret)
-        once = command if isinstance(command, Idempotent) else None
-        inner = command if once is None else once.command
+        idempotent = command if isinstance(command, Idempotent) else None
+        inner = command if idempotent is None else idempotent.command
         store = self._replica.store
-        is_scoped = once is not None and store.level() >= SCOPE_LEVEL
+        is_scoped = idempotent is not None and store.level() >= SCOPE_LEVEL
         # A node that has not yet applied the new level would not find a first attempt that has a scope.
-        if not is_sure and (rests_on_records(inner, store) or (once is not None and not is_scoped)):
+        if not is_sure and (
+            rests_on_records(inner, store) or (idempotent is not None and not is_scoped)
+        ):
             raise PermissionDenied
         if isinstance(inner, Txn):
             used = judge_operations(found.authorizer, inner, store)
@@ -222,8 +225,8 @@ class AccessControl:
                 need.judge(found.authorizer)
         if self.audit.logs_all_writes:
             self.audit.granted(caller, found.token.row_id, used)
-        if once is not None:
-            inner = once._replace(command=inner, scope=found.scope if is_scoped else b"")
+        if idempotent is not None:
+            inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
         return Permitted(self._as_of, inner) if self._as_of else inner, found.authorizer
 

@@ -24,7 +24,7 @@ class StaleAcls(NoLeader):
     """A stale read was rejected because the node's ACLs may be out of date."""
 
     def __init__(self) -> None:
-        """Begin with the words that Consul's clients match on."""
+        """The message starts with the words that Consul's clients match on."""
         super().__init__(
             f"No cluster leader has confirmed this node's ACLs for more than {OUTAGE_S:g} s, so it rejects "
             "stale reads too. A token with the global-management policy can still save a stale snapshot"

@@ -1,12 +1,14 @@
-"""Validation of catalog writes, shared by the HTTP API, configuration files and the leader.
+"""Parsing, validation, filtering and serialization of catalog data, for HTTP, DNS and configuration
+files.
 
-==============  ============================================================================
-``validation``  checks one node, service or check on its own: field sizes and reserved IDs
-``growth``      checks a write against the stored catalog and the writes that are in flight
-==============  ============================================================================
+- ``definitions`` parses registrations, and ``field_rules`` lists the fields that they may contain.
+- ``validation`` checks one node, service or check on its own: field sizes and reserved IDs.
+- ``growth`` checks a write against the stored catalog and the writes that are in flight.
+- ``filters`` evaluates filter expressions, and ``filter_fields`` defines their selectors.
+- ``prepared_queries`` stores and resolves prepared queries, and ``query_definitions`` parses them.
+- ``serializers`` encodes nodes, services and checks as Consul's JSON.
 
-Both run before an entry is proposed and never when it is applied. The limits are in ``kvnode.limits``.
-
-``validation`` runs on the node that receives a request, while it parses the body. ``growth`` runs on the
-leader, because only the leader knows every write in flight, whichever node received it.
+Limits (``kvnode.limits``) are checked before an entry is proposed, never when it is applied.
+``validation`` runs on the node that receives a request, while it parses the body. ``growth`` runs on
+the leader, because only the leader knows every write in flight.
 """

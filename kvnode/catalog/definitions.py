@@ -1,7 +1,7 @@
-"""Bodies of registrations, read as Consul reads them.
+"""Parses and validates the bodies of registration requests, as Consul does.
 
-``members`` says which members there are. What this cluster does not do is refused by name, and
-never taken and then not done.
+``field_rules`` lists the accepted fields. An unsupported feature is rejected with an error that names
+it, never silently ignored. The public functions raise ``Refusal`` for an invalid request.
 """
 
 from __future__ import annotations
@@ -37,12 +37,14 @@ from kvnode.store.encoding.catalog import (
 
 STATUSES: Final = (PASSING, WARNING, CRITICAL)
 OUTPUT_MAX: Final = 4096
-"""Bytes of output that a check keeps."""
+"""Maximum number of bytes of check output that are stored."""
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
 _INTERVAL: Final = "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"
 
 
-def _members(fields: FieldChecker, value: Any, rules: known.Rules, where: str = "") -> Members:
+def _object_fields(
+    fields: FieldChecker, value: Any, rules: known.Rules, where: str = ""
+) -> Members:
     """Check the fields of an object, and remove the underscores from their names.
 
     Raises:
@@ -57,14 +59,14 @@ def _members(fields: FieldChecker, value: Any, rules: known.Rules, where: str = 
 
 @contextmanager
 def _decoding() -> Iterator[None]:
-    """Refuse what cannot be read."""
+    """Translate a ``ValueError`` into Consul's 400 response for a malformed body."""
     try:
         yield
     except ValueError as error:
         raise Refusal(400, f"Request decode failed: {error}") from error
 
 
-# -- what an agent is told ------------------------------------------------------------------------
+# -- agent API ------------------------------------------------------------------------------------
 
 
 def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
@@ -82,17 +84,17 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
     """
     fields = FieldChecker()
     with _decoding():
-        members = _members(fields, document, known.SERVICE)
+        members = _object_fields(fields, document, known.SERVICE)
         name = members.text("Name")
         service = _service(fields, members, node, members.text("ID") or name, name)
         raw = [members.get("Check"), *(members.typed("Checks", list, "[]structs.Checks") or ())]
         raw = [item for item in raw if item]
         limits.REQUEST_CHECKS.check(len(raw))
-        wanted = [_members(fields, item, known.CHECK, ".Checks") for item in raw]
+        wanted = [_object_fields(fields, item, known.CHECK, ".Checks") for item in raw]
         definitions = [_definition(item) for item in wanted]
     if not name:
         raise Refusal(400, "Missing service name")
-    if _is_any(service.address):
+    if _is_wildcard(service.address):
         raise Refusal(400, "Invalid service address")
     _check_weights(service)
     if fold(service.service_id) == fold(MEMBER_SERVICE):
@@ -128,7 +130,7 @@ def check_registration(document: Any, node: str) -> Register:
     """
     fields = FieldChecker()
     with _decoding():
-        members = _members(fields, document, known.CHECK)
+        members = _object_fields(fields, document, known.CHECK)
         definition = _definition(members)
         name, status = members.text("Name"), members.text("Status")
         service_id = members.text("ServiceID")
@@ -150,10 +152,10 @@ def _agent_check(check: Check, service_id: str) -> Check:
 
 
 def status_update(body: bytes) -> tuple[str, str]:
-    """Read ``PUT /v1/agent/check/update/<id>``: status and output; errors as ``agent_service``."""
+    """Parse the body of ``PUT /v1/agent/check/update/<id>``, and return the status and output."""
     fields = FieldChecker()
     with _decoding():
-        members = _members(fields, load(body), known.STATUS)
+        members = _object_fields(fields, load(body), known.STATUS)
         status, output = members.text("Status"), members.text("Output")
     if status not in STATUSES:
         raise Refusal(400, f"Invalid check status: '{status}'")
@@ -161,7 +163,7 @@ def status_update(body: bytes) -> tuple[str, str]:
 
 
 def shortened(output: str) -> str:
-    """Cut the output of a check to what is kept."""
+    """Truncate the output of a check to ``OUTPUT_MAX`` bytes, and append a note if it was longer."""
     encoded = output.encode("utf-8", "replace")
     if len(encoded) <= OUTPUT_MAX:
         return output
@@ -185,12 +187,12 @@ def _check(members: Members, definition: CheckDefinition, node: str, default_id:
         )
     if status not in STATUSES:
         raise Refusal(400, "Status for checks must 'passing', 'warning', 'critical'")
-    if kind == "ttl":  # whoever reports has looked, and has made up their mind
+    if kind == "ttl":  # the client reports the status, so probe settings do not apply
         definition = CheckDefinition(
             deregister_ns=definition.deregister_ns, ttl_ns=definition.ttl_ns
         )
     else:
-        # One look is what there is without a threshold, which members of version 0.1.0 know as well.
+        # A threshold of 1 is the default. Storing it as 0 keeps the record readable by version 0.1.0.
         definition = definition._replace(
             success_before_passing=passing if passing > 1 else 0,
             failures_before_warning=warning if warning < critical else 0,
@@ -202,12 +204,12 @@ def _check(members: Members, definition: CheckDefinition, node: str, default_id:
 
 
 def _kind(definition: CheckDefinition) -> str:
-    looks = bool(definition.http or definition.tcp)
+    has_target = bool(definition.http or definition.tcp)
     if definition.interval_ns and definition.ttl_ns:
         raise Refusal(400, "Invalid check: Interval and TTL cannot both be specified")
-    if looks and not definition.interval_ns:
+    if has_target and not definition.interval_ns:
         raise Refusal(400, _INTERVAL)
-    if not looks and not definition.ttl_ns:
+    if not has_target and not definition.ttl_ns:
         raise Refusal(400, "Invalid check: TTL must be > 0 for TTL checks")
     if definition.http:
         return "http"
@@ -249,14 +251,14 @@ def _check_weights(service: Service) -> None:
         raise Refusal(400, "Invalid Weights: DNS Weight must be between 0 and 65535")
 
 
-# -- what the catalog is told ---------------------------------------------------------------------
+# -- catalog API ----------------------------------------------------------------------------------
 
 
 def catalog_registration(body: bytes, datacenter: str) -> Register:
-    """Read ``PUT /v1/catalog/register``; errors as ``agent_service``."""
+    """Parse the body of ``PUT /v1/catalog/register``."""
     fields = FieldChecker()
     with _decoding():
-        members = _members(fields, load(body), known.CATALOG)
+        members = _object_fields(fields, load(body), known.CATALOG)
         node = _node(members)
         foreign = members.text("Datacenter") not in ("", datacenter)
         skip = members.boolean("SkipNodeUpdate")
@@ -265,7 +267,9 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
         raw = [item for item in raw if item is not None]
         limits.REQUEST_CHECKS.check(len(raw))
         checks = [
-            _catalog_check(fields, _members(fields, item, known.CATALOG_CHECK, ".Check"), node)
+            _catalog_check(
+                fields, _object_fields(fields, item, known.CATALOG_CHECK, ".Check"), node
+            )
             for item in raw
         ]
     if foreign:
@@ -309,7 +313,7 @@ def _catalog_service(fields: FieldChecker, members: Members, node: str) -> Servi
     wanted = members.get("Service")
     if wanted is None:
         return None
-    inner = _members(fields, wanted, known.CATALOG_SERVICE, ".Service")
+    inner = _object_fields(fields, wanted, known.CATALOG_SERVICE, ".Service")
     name = inner.text("Service")
     return _service(fields, inner, node, inner.text("ID") or name, name)
 
@@ -317,7 +321,7 @@ def _catalog_service(fields: FieldChecker, members: Members, node: str) -> Servi
 def _check_catalog_service(service: Service) -> None:
     if service.service_id and not service.name:
         raise Refusal(500, "Must provide service name with ID")
-    if _is_any(service.address):
+    if _is_wildcard(service.address):
         raise Refusal(500, "Invalid service address")
     if not service.name:
         raise Refusal(500, "Must provide service name")
@@ -326,7 +330,7 @@ def _check_catalog_service(service: Service) -> None:
 def _catalog_check(fields: FieldChecker, members: Members, node: Node) -> Check:
     name = members.text("Name")
     definition = _definition(
-        _members(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition")
+        _object_fields(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition")
     )
     kind = "http" if definition.http else "tcp" if definition.tcp else ""
     return Check(
@@ -343,10 +347,10 @@ def _catalog_check(fields: FieldChecker, members: Members, node: Node) -> Check:
 
 
 def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
-    """Read ``PUT /v1/catalog/deregister``; errors as ``agent_service``."""
+    """Parse the body of ``PUT /v1/catalog/deregister``."""
     fields = FieldChecker()
     with _decoding():
-        members = _members(fields, load(body), known.DEREGISTRATION)
+        members = _object_fields(fields, load(body), known.DEREGISTRATION)
         wanted = Deregister(
             members.text("Node"), members.text("ServiceID"), members.text("CheckID")
         )
@@ -359,37 +363,37 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
     return wanted
 
 
-# -- what a transaction is told -------------------------------------------------------------------
+# -- transactions ---------------------------------------------------------------------------------
 
 
 def txn_record(fields: FieldChecker, kind: str, operation: Members) -> tuple[Record, int]:
-    """Read the node, service or check of an operation, and the ModifyIndex that it names.
+    """Parse the node, service or check of an operation. Return it with its ModifyIndex.
 
     Raises:
-        ValueError, Refusal: It cannot be read.
+        ValueError, Refusal: The record is malformed or uses an unsupported field.
     """
     value = operation.get(kind)
     if kind == "Node":
-        members = _members(fields, value, known.TXN_NODE, ".Node")
+        members = _object_fields(fields, value, known.TXN_NODE, ".Node")
         return _node(members, "Meta"), members.uint("ModifyIndex")
     node = operation.text("Node")
     if kind == "Service":
-        members = _members(fields, value, known.CATALOG_SERVICE, ".Service")
+        members = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
         name = members.text("Service")
         service = _service(fields, members, node, members.text("ID"), name)
         if service.weights == (0, 0):
             service = service._replace(weights=(1, 1))
         return service, members.uint("ModifyIndex")
-    members = _members(fields, value, known.CATALOG_CHECK, ".Check")
+    members = _object_fields(fields, value, known.CATALOG_CHECK, ".Check")
     check = _catalog_check(fields, members, Node("", "", ""))._replace(type="")  # as in Consul
     return check, members.uint("ModifyIndex")
 
 
 def check_txn_record(record: Record) -> Record:
-    """Complete a record that a transaction sets or deletes.
+    """Validate a record that a transaction sets or deletes, and fill in its defaults.
 
     Raises:
-        Refusal: Consul does not take it.
+        Refusal: Consul would reject the record.
     """
     match record:
         case Node():
@@ -404,7 +408,7 @@ def check_txn_record(record: Record) -> Record:
     return record
 
 
-# -- pieces ---------------------------------------------------------------------------------------
+# -- shared helpers -------------------------------------------------------------------------------
 
 
 def check_limits(record: Record) -> None:
@@ -419,12 +423,12 @@ def _service(
     fields: FieldChecker, members: Members, node: str, service_id: str, name: str
 ) -> Service:
     weights = members.get("Weights")
-    weighed = _members(fields, weights, known.WEIGHTS, ".Weights")
+    weighed = _object_fields(fields, weights, known.WEIGHTS, ".Weights")
     tagged = members.typed("TaggedAddresses", dict, "map[string]structs.ServiceAddress") or {}
     limits.TAGGED_ADDRESSES.check(len(tagged))
     addresses = []
     for kind, value in sorted(tagged.items()):
-        address = _members(fields, value, known.ADDRESS, ".TaggedAddresses")
+        address = _object_fields(fields, value, known.ADDRESS, ".TaggedAddresses")
         addresses.append((kind, address.text("Address"), address.integer("Port")))
     return Service(
         node,
@@ -448,7 +452,7 @@ def _pairs(members: Members, name: str, limit: limits.Limit) -> Pairs:
 
 
 def _duration_ns(members: Members, name: str) -> int:
-    """Return a duration: Go's text, or a number of nanoseconds; a negative one is none."""
+    """Parse a Go duration string or a number of nanoseconds. A negative duration becomes 0."""
     value = members.get(name)
     if value is None or value == "":
         return 0
@@ -458,7 +462,7 @@ def _duration_ns(members: Members, name: str) -> int:
 
 
 def _with_default_addresses(service: Service) -> Service:
-    """Tag a service's address by its family, as Consul's agents do."""
+    """Add the default LAN and WAN tagged addresses for a service's IP address, as Consul's agents do."""
     try:
         version = ipaddress.ip_address(service.address).version
     except ValueError:
@@ -469,8 +473,8 @@ def _with_default_addresses(service: Service) -> Service:
     return service._replace(tagged_addresses=tuple(sorted(tagged.values())))
 
 
-def _is_any(address: str) -> bool:
-    """Whether an address stands for all of a machine's: nobody can connect to it."""
+def _is_wildcard(address: str) -> bool:
+    """Whether an address is a wildcard such as ``0.0.0.0``, which clients cannot connect to."""
     try:
         return ipaddress.ip_address(address).is_unspecified
     except ValueError:
@@ -478,7 +482,8 @@ def _is_any(address: str) -> bool:
 
 
 def is_members_own(command: Deregister) -> bool:
-    """Whether an agent is told to deregister what belongs to the membership: nothing happens then, as
-    in Consul, whose agents do not know of it.
+    """Whether a deregistration targets the built-in service or check of a cluster member.
+
+    The agent API ignores such a request, as in Consul, whose agents do not manage these records.
     """
     return fold(command.service_id) == b"consul" or fold(command.check_id) == b"serfhealth"

@@ -75,14 +75,14 @@ class FieldChecker:
 
 
 def plain(name: str) -> str:
-    """Return what a member's name is compared by."""
+    """Normalize a field name by lowercasing it and removing underscores."""
     return name.replace("_", "").lower()
 
 
 def says_something(value: Any) -> bool:
-    """Whether a value differs from an absent one: in Go, nothing, 0 and "" are the same."""
+    """Whether a value is non-zero. Go treats null, 0 and "" like an absent field."""
     if isinstance(value, dict):
-        # An empty sidecar asks for one with all defaults.
+        # An empty sidecar object requests a sidecar with default settings.
         return any(
             says_something(inner) or (plain(name) == "sidecarservice" and inner is not None)
             for name, inner in value.items()
@@ -103,14 +103,14 @@ _ENTERPRISE: Final = {
     "namespace": "Namespaces are a Consul Enterprise feature",
     "partition": "Partitions are a Consul Enterprise feature",
 }
-"""In every object; the default one is the one that everybody has."""
+"""These fields can occur in any object. Only the value ``default`` is accepted."""
 
 _TOKEN: Final = {"Token": "the token of the request authorizes it"}
 _INDEXES: Final = dict.fromkeys(
     ("CreateIndex", "ModifyIndex"), "the cluster sets them; clients send back what they have read"
 )
 _LOCALITY: Final = {"Locality": "it ranks the endpoints of a service mesh"}
-_PEERS: Final = {"PeerName": "Invalid registration: there is no peering here (PeerName)"}
+_PEERS: Final = {"PeerName": "Invalid registration: cluster peering is not supported (PeerName)"}
 
 # -- checks ---------------------------------------------------------------------------------------
 
@@ -119,64 +119,66 @@ NO_SCRIPTS: Final = (
     "'enable_script_checks' to true"
 )
 _SCRIPTS: Final = frozenset({"script", "scriptargs", "args"})
-_FOREIGN_CHECKS: Final = {
+_UNSUPPORTED_CHECKS: Final = {
     "GRPC": "gRPC checks",
     "H2PING": "HTTP/2 ping checks (H2PING)",
     "UDP": "UDP checks",
-    "OSService": "checks of the system's services (OSService)",
+    "OSService": "OS service checks (OSService)",
     "DockerContainerID": "Docker checks",
     "AliasNode": "alias checks",
     "AliasService": "alias checks",
 }
-_MISSING_CHECKS: Final = {
-    name: f"Invalid check: {kind} are not implemented" for name, kind in _FOREIGN_CHECKS.items()
+_REJECTED_CHECK_FIELDS: Final = {
+    name: f"Invalid check: {kind} are not implemented" for name, kind in _UNSUPPORTED_CHECKS.items()
 } | dict.fromkeys(("Script", "ScriptArgs", "Args"), NO_SCRIPTS)
-_OF_FOREIGN_CHECKS: Final = {
-    "GRPCUseTLS": "it belongs to gRPC checks, which are refused",
-    "H2PingUseTLS": "it belongs to HTTP/2 ping checks, which are refused",
-    "Shell": "it belongs to Docker checks, which are refused",
+_UNSUPPORTED_CHECK_OPTIONS: Final = {
+    "GRPCUseTLS": "it belongs to gRPC checks, which are rejected",
+    "H2PingUseTLS": "it belongs to HTTP/2 ping checks, which are rejected",
+    "Shell": "it belongs to Docker checks, which are rejected",
 }
 _PROXIED: Final = dict.fromkeys(
     ("ProxyHTTP", "ProxyGRPC"),
-    "Invalid check: there is no service mesh here (ProxyHTTP, ProxyGRPC)",
+    "Invalid check: service mesh is not supported (ProxyHTTP, ProxyGRPC)",
 )
-_LOOKS: Final = (
+_PROBE_FIELDS: Final = (
     "HTTP Method Header Body DisableRedirects TLSSkipVerify TLSServerName TCP TCPUseTLS Interval "
     "Timeout TTL DeregisterCriticalServiceAfter "
 )
 THRESHOLDS: Final = ("SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical")
 
 CHECK: Final = _rules(
-    _LOOKS + "ID CheckID Name Notes Status ServiceID " + " ".join(THRESHOLDS),
+    _PROBE_FIELDS + "ID CheckID Name Notes Status ServiceID " + " ".join(THRESHOLDS),
     _TOKEN
-    | _OF_FOREIGN_CHECKS
-    | {"OutputMaxSize": "it bounds what people read; 4096 bytes are kept, as by default in Consul"},
-    _MISSING_CHECKS | _PROXIED,
+    | _UNSUPPORTED_CHECK_OPTIONS
+    | {"OutputMaxSize": "the limit is fixed at 4096 bytes, which is Consul's default"},
+    _REJECTED_CHECK_FIELDS | _PROXIED,
 )
-"""``agent/check/register``, and the checks of ``agent/service/register``."""
+"""The fields of ``agent/check/register``, and of the checks in ``agent/service/register``."""
 
 STATUS: Final = _rules("Status Output", {}, {})
-"""``agent/check/update``."""
+"""The fields of ``agent/check/update``."""
 
 # -- services -------------------------------------------------------------------------------------
 
 _NO_MESH: Final = dict.fromkeys(
     ("Kind", "Proxy", "Connect"),
-    "Invalid service: there is no service mesh here (Kind, Proxy, Connect)",
+    "Invalid service: service mesh is not supported (Kind, Proxy, Connect)",
 )
-_MISSING_SERVICES: Final = (
+_REJECTED_SERVICE_FIELDS: Final = (
     _NO_MESH
     | _PEERS
     | {
-        "Ports": "Invalid service: a service has one port here; register one service for each of its "
-        "Ports, with an ID of its own",
+        "Ports": "Invalid service: a service can have only one port; register one service for each of its "
+        "Ports, with its own ID",
         "SocketPath": "Invalid service: services on Unix sockets are not implemented (SocketPath)",
     }
 )
 _SERVICE: Final = "ID Tags Address TaggedAddresses Meta Port EnableTagOverride Weights "
 
-SERVICE: Final = _rules(_SERVICE + "Name Check Checks", _TOKEN | _LOCALITY, _MISSING_SERVICES)
-"""``agent/service/register``."""
+SERVICE: Final = _rules(
+    _SERVICE + "Name Check Checks", _TOKEN | _LOCALITY, _REJECTED_SERVICE_FIELDS
+)
+"""The fields of ``agent/service/register``."""
 
 WEIGHTS: Final = _rules("Passing Warning", {}, {})
 ADDRESS: Final = _rules("Address Port", {}, {})
@@ -188,53 +190,53 @@ CATALOG: Final = _rules(
     _TOKEN | _INDEXES | _LOCALITY,
     _PEERS,
 )
-"""``catalog/register``."""
+"""The fields of ``catalog/register``."""
 
 CATALOG_SERVICE: Final = _rules(
     _SERVICE + "Service",
     _INDEXES
     | _LOCALITY
-    | dict.fromkeys(("Datacenter", "ContentHash"), "an agent adds them to what clients read"),
-    _MISSING_SERVICES,
+    | dict.fromkeys(("Datacenter", "ContentHash"), "agents add them to responses"),
+    _REJECTED_SERVICE_FIELDS,
 )
 
 CATALOG_CHECK: Final = _rules(
     "Node CheckID Name Status Notes Output ServiceID Type Definition",
     _INDEXES
-    | dict.fromkeys(
-        ("ServiceName", "ServiceTags"), "they are those of the service with the ServiceID"
-    )
+    | dict.fromkeys(("ServiceName", "ServiceTags"), "they are copied from the check's service")
     | dict.fromkeys(("Interval", "Timeout", "TTL"), "Consul repeats them from the Definition")
     | {"ExposedPort": "it belongs to the service mesh"},
     _PEERS,
 )
 
 CATALOG_DEFINITION: Final = _rules(
-    _LOOKS,
-    _OF_FOREIGN_CHECKS | {"OutputMaxSize": "whoever performs the check cuts its output"},
+    _PROBE_FIELDS,
+    _UNSUPPORTED_CHECK_OPTIONS | {"OutputMaxSize": "the external checker truncates the output"},
     {
         name: f"Invalid check: a Definition with {name} is not implemented"
-        for name in (*_FOREIGN_CHECKS, "ScriptArgs")
+        for name in (*_UNSUPPORTED_CHECKS, "ScriptArgs")
     },
 )
-"""Whoever registered such a check performs it, and reads here how: what is not kept would be lost."""
+"""The ``Definition`` of an external check. Its checker reads it back, so no field may be dropped
+silently.
+"""
 
 DEREGISTRATION: Final = _rules("Datacenter Node ServiceID CheckID Address", _TOKEN, _PEERS)
-"""``catalog/deregister``."""
+"""The fields of ``catalog/deregister``."""
 
 # -- transactions ---------------------------------------------------------------------------------
 
 TXN: Final = _rules("KV Node Service Check", {}, {})
 TXN_KV: Final = _rules(
-    "Verb Key Value Flags Index Session", _INDEXES | {"LockIndex": "as these"}, {}
+    "Verb Key Value Flags Index Session", _INDEXES | {"LockIndex": "the cluster sets it"}, {}
 )
 TXN_RECORD: Final = _rules("Verb Node Service Check", {}, {})
 TXN_NODE: Final = _rules(
     "ID Node Address TaggedAddresses Meta ModifyIndex",
-    _INDEXES | _LOCALITY | {"Datacenter": "there is one"},
+    _INDEXES | _LOCALITY | {"Datacenter": "there is only one datacenter"},
     _PEERS,
 )
-"""``txn``, whose services and checks are as in ``catalog/register``."""
+"""A node in a transaction. Services and checks have the same fields as in ``catalog/register``."""
 
 # -- sessions and prepared queries: Consul ignores unknown fields in these, so typos are not reported ------
 

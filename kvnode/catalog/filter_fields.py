@@ -1,7 +1,8 @@
-"""What the selectors of filter expressions name: the members of each kind of answer, with their types.
+"""The schemas of the responses that can be filtered: the fields that selectors may name, and their
+types.
 
-A selector is held against this before anything is read, so that a wrong one, or a value of the wrong type,
-is told also where there is nothing to filter. As in Consul, and in its words.
+A filter is checked against the schema before any data is read, so an invalid selector or value is
+reported even if there is nothing to filter. The behavior and error messages match Consul's.
 """
 
 from __future__ import annotations
@@ -15,23 +16,23 @@ from kvnode.gocompat.go_text import FALSE, INT64_MAX, TRUE, quote
 
 
 class Kind(Enum):
-    """What a member holds."""
+    """The type of a field."""
 
     TEXT = "text"
     NUMBER = "number"
     TRUTH = "truth"
     TEXTS = "texts"
-    """A list of them."""
+    """A list of strings."""
     MAP = "map"
-    """Members that anybody may name, all of the type ``inner``."""
+    """A map with arbitrary keys, whose values have the type ``Field.inner``."""
     OBJECT = "object"
-    """``members``, and no others."""
+    """An object with the fixed fields in ``Field.members``."""
     OBJECTS = "objects"
-    """A list of them: a selector means any of its items."""
+    """A list of objects. A selector matches if any item matches."""
 
 
 class Field(NamedTuple):
-    """One member, or a whole answer."""
+    """The schema of a field, or of a whole response item."""
 
     kind: Kind
     members: Mapping[str, Field] = {}
@@ -47,27 +48,27 @@ ZERO: Final[dict[Kind, Any]] = {
     Kind.TEXT: "", Kind.NUMBER: 0, Kind.TRUTH: False, Kind.TEXTS: (), Kind.MAP: {}, Kind.OBJECT: {},
     Kind.OBJECTS: (),
 }  # fmt: skip
-"""What an answer means that leaves a member out."""
+"""The value of an omitted field, by type."""
 
 _OCTAL: Final = re.compile(r"^([+-]?)0(?=_?[0-9])")
 
 
 def map_of(inner: Field) -> Field:
-    """Members of any name."""
+    """Return the schema of a map whose values have the type ``inner``."""
     return Field(Kind.MAP, inner=inner)
 
 
 def an_object(texts: str = "", numbers: str = "", **members: Field) -> Field:
-    """An object with these members."""
+    """Return the schema of an object. ``texts`` and ``numbers`` are space-separated field names."""
     found = dict.fromkeys(texts.split(), TEXT) | dict.fromkeys(numbers.split(), NUMBER)
     return Field(Kind.OBJECT, found | members)
 
 
 def parse_value(field: Field, value: str) -> Any:
-    """Turn a value of an expression into what a member of this type can be equal to.
+    """Convert a literal of an expression to the type of a field.
 
     Raises:
-        ValueError: It is of another type; with Go's text.
+        ValueError: The literal is not valid for that type. The message is Go's.
     """
     if field.kind is Kind.TRUTH:
         if value not in TRUE | FALSE:
@@ -77,9 +78,9 @@ def parse_value(field: Field, value: str) -> Any:
 
 
 def _parse_int(value: str) -> int:
-    """Read a number as Go does that may say its base: ``80``, ``0x50``, ``8_0``."""
+    """Parse an integer literal with Go's syntax, such as ``80``, ``0x50`` or ``8_0``."""
     try:
-        # Python writes octal numbers in one way only, and allows spaces around a number.
+        # Unlike Go, Python requires the ``0o`` prefix for octal numbers and allows surrounding spaces.
         number = int(_OCTAL.sub(r"\g<1>0o", value, count=1) if value.isascii() else "", 0)
     except ValueError:
         number = None
@@ -90,7 +91,7 @@ def _parse_int(value: str) -> int:
     return number
 
 
-# -- the answers ----------------------------------------------------------------------------------
+# -- response schemas -----------------------------------------------------------------------------
 
 _INDEXES: Final = "CreateIndex ModifyIndex"
 _TEXTS_BY_NAME: Final = map_of(TEXT)
@@ -111,7 +112,7 @@ _PROXY: Final = an_object(
         ).members,
     ),
 )
-"""Always as if it were empty: there is no service mesh."""
+"""These fields are always empty, because there is no service mesh."""
 _CONNECT: Final = an_object(Native=TRUTH)
 
 NODE: Final = an_object(

@@ -1,4 +1,4 @@
-"""Filter expressions (``?filter=``), as Consul's: ``Node == "n1" and "prod" in ServiceTags``.
+"""Consul's filter expressions (``?filter=``), such as ``Node == "n1" and "prod" in ServiceTags``.
 
 ::
 
@@ -9,9 +9,9 @@
              | selector "is" ["not"] "empty" | value ["not"] "in" selector
     selector = name { "." name | "[" string "]" }
 
-They are evaluated on the JSON that would be answered, so the names are those of its members
-(``filter_fields``). A path through a list means any of its items. Regular expressions are RE2's, as in Go:
-their time is linear in the text. ``kvnode.limits`` limits their size and the cost of each item.
+A filter is evaluated on the JSON of each response item, so selectors use the response's field names
+(``filter_fields``). A path through a list matches if any item matches. Regular expressions use RE2, as
+in Go, and run in linear time. ``kvnode.limits`` limits their size and the cost per item.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from kvnode.gocompat.go_text import quote
 from kvnode.gocompat.regexp import PatternBudget
 
 Filter = Callable[[Any], bool]
-"""Whether an item of the answer is wanted."""
+"""Decides whether an item is included in the response."""
 
 LENGTH_MAX: Final = limits.FILTER_LENGTH.maximum
 DEPTH_MAX: Final = limits.FILTER_DEPTH.maximum
@@ -36,9 +36,9 @@ _COMPARISON_COST: Final = 200
 _TOKEN: Final = re.compile(
     r"""\s*(?:(==|!=|[().\[\]])|"((?:[^"\\]|\\.)*)"|`([^`]*)`|(-?[0-9]+\.[0-9]+(?![\w.])|[A-Za-z0-9_/:-]+))"""
 )
-_WORDS: Final = frozenset({"and", "or", "not", "in", "is", "contains", "matches", "empty"})
+_KEYWORDS: Final = frozenset({"and", "or", "not", "in", "is", "contains", "matches", "empty"})
 
-_TAKEN: Final = {
+_OPERATORS: Final = {
     Kind.TEXT: ("Equal", "In", "Matches", "Is Empty"),
     Kind.NUMBER: ("Equal", "Is Empty"),
     Kind.TRUTH: ("Equal", "Is Empty"),
@@ -47,23 +47,22 @@ _TAKEN: Final = {
     Kind.OBJECT: (),
     Kind.OBJECTS: ("Is Empty",),
 }
-"""Which comparisons a member takes. In Consul nothing but lists and maps can be empty."""
+"""The operators that each field type supports. Consul allows ``is empty`` only for lists and maps."""
 
 Token = tuple[str, bool]
-"""Text, and whether it was quoted."""
+"""The token's text, and whether it was quoted."""
 
 
-def parse_filter(expression: str, answer: Field) -> Filter:
-    """Read an expression about items of an answer.
+def parse_filter(expression: str, schema: Field) -> Filter:
+    """Compile a filter for items with the schema ``schema``.
 
     Raises:
-        BadRequest: It is none, names a member that there is not, or holds it against a value of another
-            type; the text says what.
+        BadRequest: The expression has a syntax error, an unknown selector or a value of the wrong type.
     """
     if len(expression) > LENGTH_MAX:
-        raise _mistake(f"it is longer than {LENGTH_MAX} characters")
+        raise _invalid_filter(f"it is longer than {LENGTH_MAX} characters")
     budget = _Budget()
-    parser = _Parser(_tokens(expression), answer, budget)
+    parser = _Parser(_tokens(expression), schema, budget)
     matches = parser.any_of(0)
     parser.end()
 
@@ -90,7 +89,7 @@ class _Budget:
             raise BadRequest(f"Failed to evaluate the filter: {error}; simplify it") from error
 
 
-def _mistake(reason: str) -> BadRequest:
+def _invalid_filter(reason: str) -> BadRequest:
     return BadRequest(f"Failed to create boolean expression evaluator: {reason}")
 
 
@@ -100,7 +99,7 @@ def _tokens(expression: str) -> list[Token]:
     while at < end:
         match = _TOKEN.match(expression, at)
         if match is None:
-            raise _mistake(f"nothing can begin with {expression[at:].strip()[:20]!r}")
+            raise _invalid_filter(f"invalid token at {expression[at:].strip()[:20]!r}")
         sign, quoted, raw, word = match.groups()
         if quoted is not None:
             found.append((re.sub(r"\\(.)", r"\1", quoted), True))
@@ -113,17 +112,17 @@ def _tokens(expression: str) -> list[Token]:
 
 
 class _Parser:
-    """Goes through the tokens once."""
+    """A recursive-descent parser that compiles tokens to a ``Filter``."""
 
-    def __init__(self, tokens: list[Token], answer: Field, budget: _Budget) -> None:
+    def __init__(self, tokens: list[Token], schema: Field, budget: _Budget) -> None:
         self._tokens = tokens
         self._budget = budget
-        self._answer = answer
+        self._schema = schema
         self._at = 0
 
     def any_of(self, depth: int) -> Filter:
         if depth > DEPTH_MAX:
-            raise _mistake("it is nested too deeply")
+            raise _invalid_filter("it is nested too deeply")
         parts = [self._all_of(depth)]
         while self._take("or"):
             parts.append(self._all_of(depth))
@@ -138,18 +137,18 @@ class _Parser:
     def _term(self, depth: int) -> Filter:
         if self._take("not"):
             if depth > DEPTH_MAX:
-                raise _mistake("it is nested too deeply")
+                raise _invalid_filter("it is nested too deeply")
             inner = self._term(depth + 1)
             return lambda item: not inner(item)
         if self._take("("):
             inner = self.any_of(depth + 1)
-            self._need(")")
+            self._expect(")")
             return inner
         return self._match()
 
     def end(self) -> None:
         if self._at < len(self._tokens):
-            raise _mistake(f"{self._tokens[self._at][0]!r} does not belong there")
+            raise _invalid_filter(f"unexpected {self._tokens[self._at][0]!r}")
 
     # -- one comparison -----------------------------------------------------------------------------
 
@@ -158,7 +157,7 @@ class _Parser:
         if after[0] == "in" or after == ("not", "in"):
             value = self._value()
             negated = self._take("not")
-            self._need("in")
+            self._expect("in")
             return self._compare(self._selector(), "In", value, negated=negated)
         path = self._selector()
         for sign in ("==", "!="):
@@ -166,18 +165,18 @@ class _Parser:
                 return self._compare(path, "Equal", self._value(), negated=sign == "!=")
         if self._take("is"):
             negated = self._take("not")
-            self._need("empty")
+            self._expect("empty")
             return self._compare(path, "Is Empty", "", negated=negated)
         negated = self._take("not")
         for word, operator in (("contains", "In"), ("matches", "Matches")):
             if self._take(word):
                 return self._compare(path, operator, self._value(), negated=negated)
-        raise _mistake(f"a comparison is expected behind {'.'.join(path)!r}")
+        raise _invalid_filter(f"a comparison is expected after {'.'.join(path)!r}")
 
     def _compare(
         self, path: tuple[str, ...], operator: str, value: str, *, negated: bool
     ) -> Filter:
-        return _compare(self._answer, path, operator, value, self._budget, negated=negated)
+        return _compare(self._schema, path, operator, value, self._budget, negated=negated)
 
     def _selector(self) -> tuple[str, ...]:
         path = [self._name()]
@@ -186,17 +185,17 @@ class _Parser:
                 path.append(self._name())
             elif self._take("["):
                 path.append(self._value())
-                self._need("]")
+                self._expect("]")
             else:
                 return tuple(path)
 
     def _name(self) -> str:
         if self._at < len(self._tokens):
             text, quoted = self._tokens[self._at]
-            if not quoted and text not in _WORDS and text[0].isalpha():
+            if not quoted and text not in _KEYWORDS and text[0].isalpha():
                 self._at += 1
                 return text
-        raise _mistake("the name of a member is expected")
+        raise _invalid_filter("a field name is expected")
 
     def _value(self) -> str:
         if self._at < len(self._tokens):
@@ -204,7 +203,7 @@ class _Parser:
             if quoted or text not in ("==", "!=", "(", ")", ".", "[", "]"):
                 self._at += 1
                 return text
-        raise _mistake("a value is expected")
+        raise _invalid_filter("a value is expected")
 
     def _peek(self, ahead: int = 0) -> str:
         at = self._at + ahead
@@ -218,39 +217,39 @@ class _Parser:
             return True
         return False
 
-    def _need(self, word: str) -> None:
+    def _expect(self, word: str) -> None:
         if not self._take(word):
-            raise _mistake(f"{word!r} is expected")
+            raise _invalid_filter(f"{word!r} is expected")
 
 
 # -- evaluation -------------------------------------------------------------------------------------
 
 
 def _compare(
-    answer: Field, path: tuple[str, ...], operator: str, value: str, budget: _Budget,
+    schema: Field, path: tuple[str, ...], operator: str, value: str, budget: _Budget,
     *, negated: bool,
 ) -> Filter:  # fmt: skip
-    """Build one comparison.
+    """Compile one comparison.
 
     Raises:
-        BadRequest: The selector or the value is wrong.
+        BadRequest: The selector, operator or value is invalid.
     """
-    field = _look_up(answer, path)
+    field = _look_up(schema, path)
     selector = quote(".".join(path))
-    if operator not in _TAKEN[field.kind]:
+    if operator not in _OPERATORS[field.kind]:
         shown = (
             {"Is Empty": "Is Not Empty"}.get(operator, f"Not {operator}") if negated else operator
         )
-        raise _mistake(f"Invalid match operator {quote(shown)} for selector {selector}")
+        raise _invalid_filter(f"Invalid match operator {quote(shown)} for selector {selector}")
     try:
         wanted = parse_value(field, value) if operator == "Equal" else value
     except ValueError as error:
         reason = f"Failed to coerce value {quote(value)} for selector {selector}: {error}"
-        raise _mistake(reason) from error
+        raise _invalid_filter(reason) from error
     holds = _test(operator, wanted, budget)
     test: Filter = (lambda found: not holds(found)) if negated else holds
-    # What is not in a map equals nothing and is in nothing, and it is empty.
-    return _reach(answer, path, test, absent=negated is not (operator == "Is Empty"))
+    # A missing map key equals nothing, contains nothing, and is empty.
+    return _at_path(schema, path, test, absent=negated is not (operator == "Is Empty"))
 
 
 def _test(operator: str, wanted: Any, budget: _Budget) -> Filter:
@@ -271,7 +270,9 @@ def _matcher(source: str, budget: _Budget) -> Filter:
     try:
         pattern = budget.patterns.compile(source)
     except ValueError as error:
-        raise _mistake(f"Failed to compile regular expression {quote(source)}: {error}") from error
+        raise _invalid_filter(
+            f"Failed to compile regular expression {quote(source)}: {error}"
+        ) from error
 
     def matches(found: str) -> bool:
         budget.charge(pattern.cost(found))
@@ -281,26 +282,26 @@ def _matcher(source: str, budget: _Budget) -> Filter:
 
 
 def _look_up(field: Field, path: tuple[str, ...]) -> Field:
-    """Return the member that a selector names."""
+    """Return the schema of the field that a selector names."""
     for number, name in enumerate(path, 1):
         found = field.inner if field.kind is Kind.MAP else field.members.get(name)
         if found is None:
-            raise _mistake(f"Selector {quote('.'.join(path[:number]))} is not valid")
+            raise _invalid_filter(f"Selector {quote('.'.join(path[:number]))} is not valid")
         field = found
     return field
 
 
-def _reach(field: Field, path: tuple[str, ...], test: Filter, *, absent: bool) -> Filter:
-    """Lead a test to the member that a selector names; ``absent``: the result when a map has none."""
+def _at_path(field: Field, path: tuple[str, ...], test: Filter, *, absent: bool) -> Filter:
+    """Return a filter that applies ``test`` at ``path``. ``absent`` is the result for a missing map key."""
     if not path:
         zero = ZERO[field.kind]
         return lambda item: test(zero if item is None else item)
     name = path[0]
     if field.kind is Kind.MAP:
-        assert field.inner is not None, "looked up before"
-        inner = _reach(field.inner, path[1:], test, absent=absent)
+        assert field.inner is not None, "the path was validated"
+        inner = _at_path(field.inner, path[1:], test, absent=absent)
         return lambda item: inner(item[name]) if item and name in item else absent
-    inner = _reach(field.members[name], path[1:], test, absent=absent)
+    inner = _at_path(field.members[name], path[1:], test, absent=absent)
     if field.kind is Kind.OBJECTS:
         return lambda items: any(inner(item.get(name)) for item in items or ())
     return lambda item: inner(item.get(name) if item else None)

@@ -1,11 +1,10 @@
-"""Prepared queries: questions for the instances of a service that are kept under a name, as in Consul.
+"""Prepared queries: named, stored service lookups, as in Consul.
 
-They are rows of ``kvnode.store.commands.acl``, which keeps them unread, and changes them only if no row
-has changed since the change was checked. One row holds the query, by its id; another leads from its name,
-in lower case, to the id.
+They are stored in the rows of ``kvnode.store.commands.acl``, so a write is rejected if the rows changed
+after it was validated. One row holds the query by ID, and another maps its lowercased name to the ID.
 
-A query that is bound to a session ends with it: nobody finds it any more, and its rows are removed when
-others are written.
+A query that is bound to a session disappears when the session is invalidated. Its rows are removed
+lazily, when other queries are created.
 """
 
 from __future__ import annotations
@@ -39,23 +38,23 @@ Pairs = tuple[tuple[str, str], ...]
 
 _QUERY: Final = QUERY_KIND
 _NAME: Final = QUERY_NAME_KIND
-"""Kinds of rows."""
+"""The kinds of rows that hold the queries and their names."""
 NAME_CHARACTERS_MAX: Final = limits.QUERY_NAME.maximum
 TEMPLATE: Final = "name_prefix_match"
-"""The only type of templates."""
-_LOOKED_AT: Final = 100
-"""So many queries are looked at, when one is made, for some that have ended."""
-_PLACE: Final = re.compile(
+"""The only supported template type."""
+_EXPIRY_SAMPLE: Final = 100
+"""Number of stored queries that are checked for expiry whenever a query is created."""
+_PLACEHOLDER: Final = re.compile(
     r"\$\$\{|\$\{\s*(?:(name\.full|name\.prefix|name\.suffix|agent\.segment)|match\(\s*(\d+)\s*\))\s*\}|\$\{"
 )
 
 
 class Selection(NamedTuple):
-    """Which instances a query finds."""
+    """The criteria by which a query selects service instances."""
 
     service: str
     tags: tuple[str, ...]
-    """In lower case; one that begins with ``!`` must be missing."""
+    """Lowercased tags that an instance must have, or must not have if they start with ``!``."""
     only_passing: bool
     ignored_checks: tuple[str, ...]
     node_meta: Pairs
@@ -64,7 +63,7 @@ class Selection(NamedTuple):
     """Select only instances in the service mesh (``Connect``). There is no mesh, so nothing is selected."""
 
     def takes(self, instance: Instance) -> bool:
-        """Whether it finds an instance, which must come with its checks."""
+        """Whether an instance matches. The instance must include its checks."""
         has = {tag.lower() for tag in instance.service.tags}
         states = {
             check.status for check in instance.checks if check.check_id not in self.ignored_checks
@@ -79,45 +78,47 @@ class Selection(NamedTuple):
 
 
 class Query(NamedTuple):
-    """One query."""
+    """A prepared query."""
 
     query_id: str
     definition: Json
-    """``Name``, ``Session``, ``Token``, ``Template``, ``Service`` and ``DNS``, with the members of Consul."""
+    """The fields ``Name``, ``Session``, ``Token``, ``Template``, ``Service`` and ``DNS``, in Consul's
+    format.
+    """
     create_index: int = 0
     modify_index: int = 0
 
     @property
     def name(self) -> str:
-        """Its name, in the case in which it was given; a template's may be empty."""
+        """The name in its original case. It may be empty."""
         name: str = self.definition["Name"]
         return name
 
     @property
     def is_template(self) -> bool:
-        """Whether it answers for all names that begin with its own."""
+        """Whether the query matches every name that starts with its own name."""
         return bool(self.definition["Template"]["Type"])
 
     @property
     def has_name(self) -> bool:
-        """Whether it is found by a name, and access rules can speak of it."""
+        """Whether the query can be looked up by name, and is therefore subject to ``query`` ACL rules."""
         return bool(self.name) or self.is_template
 
     @property
     def ttl_s(self) -> int | None:
-        """How long DNS clients may keep an answer; None: as the settings say."""
+        """The TTL of its DNS responses in seconds, or None to use the configured default."""
         ttl = self.definition["DNS"]["TTL"]
         return parse_duration_ns(ttl) // 10**9 if ttl else None
 
     @property
     def near(self) -> str:
-        """The node whose instances come first."""
+        """The node whose instances are listed first."""
         near: str = self.definition["Service"]["Near"]
         return near
 
     @property
     def selection(self) -> Selection:
-        """Which instances it finds."""
+        """The criteria by which the query selects instances."""
         service = self.definition["Service"]
         return Selection(
             service["Service"],
@@ -130,7 +131,7 @@ class Query(NamedTuple):
         )
 
     def shown(self) -> Json:
-        """Return it as clients see it."""
+        """Return the query as the API presents it."""
         indexes = {"CreateIndex": self.create_index, "ModifyIndex": self.modify_index}
         return {"ID": self.query_id, **self.definition, **indexes}
 
@@ -193,56 +194,58 @@ class Query(NamedTuple):
                 return "${"
             raise ValueError(f"Bad format '{place.string}' in Service")
 
-        service = _with_texts(self.definition["Service"], lambda text: _PLACE.sub(fill, text))
+        service = _map_strings(
+            self.definition["Service"], lambda text: _PLACEHOLDER.sub(fill, text)
+        )
         if template["RemoveEmptyTags"]:
             service["Tags"] = [tag for tag in service["Tags"] or () if tag]
         return self._replace(definition=self.definition | {"Service": service})
 
 
-def _with_texts(value: Any, change: Callable[[str], str]) -> Any:
-    """Return JSON in which each text was changed, but for names of members."""
+def _map_strings(value: Any, change: Callable[[str], str]) -> Any:
+    """Return a copy of a JSON value with ``change`` applied to every string, except object keys."""
     if isinstance(value, str):
         return change(value)
     if isinstance(value, dict):
-        return {name: _with_texts(member, change) for name, member in value.items()}
-    return [_with_texts(item, change) for item in value] if isinstance(value, list) else value
+        return {name: _map_strings(member, change) for name, member in value.items()}
+    return [_map_strings(item, change) for item in value] if isinstance(value, list) else value
 
 
 # -- reading --------------------------------------------------------------------------------------
 
 
 def find_query(get: Get, query_id: str) -> Query | None:
-    """Return the query with an id, unless it has ended."""
+    """Return the query with this ID, or None if it is missing or its session was invalidated."""
     row = read_acl_row(get, _QUERY, query_id)
     query = None if row is None else _decode(row)
     return query if query is not None and is_alive(get, query) else None
 
 
 def find_named(get: Get, name: str) -> Query | None:
-    """Return the query with just this name, in any case."""
+    """Return the query with exactly this name, ignoring case, or None."""
     row = read_acl_row(get, _NAME, name.lower())
     return None if row is None else find_query(get, row.document.decode())
 
 
 def find_all(source: Source, since: str = "") -> Iterator[Query]:
-    """Yield all queries in the order of their ids, also those that have ended; ``since``: from this id on."""
+    """Yield the queries in ID order, starting at the ID ``since``. Expired queries are included."""
     return map(_decode, read_acl_rows(source, _QUERY, since))
 
 
 def session_of(get: Get, query: Query) -> Session | None:
-    """Return the session that a query is bound to; None: it has none, or that has ended."""
+    """Return the session that a query is bound to, or None if it has none or it was invalidated."""
     return find(get, SESSIONS + query.definition["Session"].encode(), decode_session)
 
 
 def is_alive(get: Get, query: Query) -> bool:
-    """Whether the query has no session, or that is still there."""
+    """Whether the query has no session, or its session still exists."""
     return not query.definition["Session"] or session_of(get, query) is not None
 
 
 def resolve(get: Get, text: str) -> Query | None:
-    """Return what is asked for by an id or a name: a query, or what a template makes of the name.
+    """Return the query for an ID or name, or None. A matching template is rendered for the name.
 
-    Of several templates the one with the longest name counts.
+    If several templates match, the one with the longest name is used.
 
     Raises:
         BadRequest: The text is the ID of a template, or rendering the template exceeds a limit.
@@ -266,7 +269,7 @@ def _decode(row: AclRow) -> Query:
     try:
         definition = json.loads(row.document)
     except ValueError as error:
-        raise CorruptLog(f"the prepared query {row.row_id} is not readable") from error
+        raise CorruptLog(f"the prepared query {row.row_id} is corrupt") from error
     return Query(row.row_id, definition, row.create_index, row.modify_index)
 
 
@@ -274,7 +277,7 @@ def _decode(row: AclRow) -> Query:
 
 
 def rows_with(query: Query) -> list[AclPut]:
-    """Return the rows of a query."""
+    """Return the writes that store a query and its name."""
     rows = [AclPut(_QUERY, query.query_id, query.document())]
     if query.has_name:
         rows.append(AclPut(_NAME, query.name.lower(), query.query_id.encode()))
@@ -284,7 +287,7 @@ def rows_with(query: Query) -> list[AclPut]:
 def rows_without(
     get: Get, queries: Iterable[Query], written: Iterable[AclPut] = ()
 ) -> list[tuple[str, str]]:
-    """Return the rows to be removed with some queries, except those that are written at the same time."""
+    """Return the rows to remove when deleting queries, except those that ``written`` replaces."""
     gone: dict[tuple[str, str], None] = {}
     for query in queries:
         gone[_QUERY, query.query_id] = None
@@ -296,8 +299,10 @@ def rows_without(
 
 
 def find_ended(source: Source, near: str) -> list[Query]:
-    """Return some queries whose session has ended. Few are looked at, those that follow the id of a new one:
-    ids are random, so each has its turn.
+    """Return some queries whose session was invalidated.
+
+    Only a sample is checked, starting at the ID ``near``. IDs are random, so every query is checked
+    eventually.
     """
-    some = islice(chain(find_all(source, near), find_all(source)), _LOOKED_AT)
+    some = islice(chain(find_all(source, near), find_all(source)), _EXPIRY_SAMPLE)
     return [query for query in some if not is_alive(source.get, query)]

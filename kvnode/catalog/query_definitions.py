@@ -1,4 +1,4 @@
-"""Bodies that define a prepared query, read and judged as Consul does."""
+"""Parses and validates the definitions of prepared queries, as Consul does."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from kvnode.net.api_error import Refusal
 
 
 def read_query(body: bytes) -> Query:
-    """Read a query; its id is empty when the body says none.
+    """Parse the body of a request that defines a query. The ID is empty if the body has none.
 
     Raises:
-        Refusal: It cannot be read.
+        Refusal: The body is malformed or exceeds a limit.
     """
     try:
         document = load(body)
@@ -79,10 +79,10 @@ def _pairs(members: Members, name: str) -> dict[str, str] | None:
 
 
 def check_query(query: Query) -> None:
-    """Judge what a query says, without looking at others.
+    """Validate a query on its own, without comparing it with stored queries.
 
     Raises:
-        Refusal: It cannot be.
+        Refusal: The query is invalid.
     """
     problem = _problem(query)
     if problem:
@@ -90,7 +90,7 @@ def check_query(query: Query) -> None:
 
 
 def check_template(query: Query) -> None:
-    """Judge the template that a query may be; raises as ``check_query``."""
+    """Validate a query's template, if it has one, and raise ``Refusal`` if it is invalid."""
     template = query.definition["Template"]["Type"]
     if template not in ("", TEMPLATE):
         raise Refusal(500, f"failed compiling template: Bad Template.Type '{template}'")

@@ -1,4 +1,4 @@
-"""Nodes, services and checks as JSON; the order of the members is part of the contract."""
+"""Encodes nodes, services and checks as Consul's JSON. The order of the fields is part of the API."""
 
 from __future__ import annotations
 
@@ -12,24 +12,26 @@ from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Pairs, S
 Json = dict[str, Any]
 
 _PROXY: Final[Json] = {"MeshGateway": {}, "Expose": {}}
-"""Consul's service mesh is absent; this is what it says where it is not used."""
+"""The value that Consul returns for a service without a proxy. kvnode has no service mesh."""
 
 
 ID_META: Final = "kvnode-node-id"
-"""Key of the id that a node's settings give it (``--node-id``). The leader registers members by the id of
-their data, and leaves their meta alone; so the other one is kept there, and shown in its place."""
+"""The metadata key that holds a configured ``--node-id``. The leader registers each member under the ID
+of its data directory but preserves its metadata. The configured ID is therefore stored there, and
+substituted in responses.
+"""
 _SEGMENT: Final = ("consul-network-segment", "")
-"""What Consul tells about every node."""
+"""The metadata pair that Consul adds to every node."""
 
 
 def node_meta(pairs: Sequence[str]) -> Pairs:
-    """Return what the catalog holds for texts ``key:value``, in Consul's order."""
+    """Convert ``key:value`` strings to sorted node metadata, including Consul's segment key."""
     found = dict(pair.partition(":")[::2] for pair in pairs)
     return tuple(sorted((found | dict([_SEGMENT])).items()))
 
 
-def _shown(node: Node) -> Node:
-    """Return a node as clients are to see it."""
+def _with_configured_id(node: Node) -> Node:
+    """Return a node with its configured ID substituted (see ``ID_META``)."""
     given = next((value for key, value in node.meta if key == ID_META), "")
     if not given:
         return node
@@ -38,13 +40,13 @@ def _shown(node: Node) -> Node:
 
 
 def _pairs(pairs: Iterable[tuple[str, str]]) -> dict[str, str] | None:
-    """Return an object with its members sorted, as Go does; null when there is none."""
+    """Return an object with sorted keys, as Go encodes a map, or None if it is empty."""
     return dict(sorted(pairs)) or None
 
 
 def node_json(node: Node, datacenter: str) -> Json:
     """Encode a node."""
-    node = _shown(node)
+    node = _with_configured_id(node)
     return {
         "ID": node.node_id,
         "Node": node.name,
@@ -58,7 +60,7 @@ def node_json(node: Node, datacenter: str) -> Json:
 
 
 def _tagged(member: str, service: Service) -> Json:
-    """Return the member with a service's tagged addresses; nothing when there are none."""
+    """Return the field ``member`` with a service's tagged addresses, or no field if it has none."""
     found = {
         name: {"Address": address, "Port": port}
         for name, address, port in sorted(service.tagged_addresses)
@@ -71,7 +73,7 @@ def _weights(service: Service) -> Json:
 
 
 def service_json(service: Service) -> Json:
-    """Encode a service as it stands beside its node."""
+    """Encode a service for responses that list its node separately."""
     return {
         "ID": service.service_id,
         "Service": service.name,
@@ -90,8 +92,8 @@ def service_json(service: Service) -> Json:
 
 
 def instance_json(instance: Instance, datacenter: str) -> Json:
-    """Encode a service with its node's members beside its own (``catalog/service``)."""
-    node, service = _shown(instance.node), instance.service
+    """Encode a service and its node as one flat object (``catalog/service``)."""
+    node, service = _with_configured_id(instance.node), instance.service
     return {
         "ID": node.node_id,
         "Node": service.node,
@@ -166,7 +168,7 @@ def health_json(instance: Instance, datacenter: str) -> Json:
 
 
 def agent_service_json(service: Service) -> Json:
-    """Encode a service as its agent lists it: without indexes."""
+    """Encode a service for the agent API, which omits the indexes."""
     return {
         "ID": service.service_id,
         "Service": service.name,
@@ -181,5 +183,5 @@ def agent_service_json(service: Service) -> Json:
 
 
 def agent_check_json(check: Check) -> Json:
-    """Encode a check as its agent lists it: with indexes of 0."""
+    """Encode a check for the agent API, which reports the indexes as 0."""
     return check_json(check) | {"Definition": {}, "CreateIndex": 0, "ModifyIndex": 0}

@@ -1,57 +1,53 @@
-"""The replicated state: an ordered map of keys, its indexes, and nothing that could differ by node.
+"""The replicated state machine: keys, sessions, the catalog, ACL rows and their indexes.
 
-The replica hands committed entries over in index order (``Store.apply_batch``); the store executes
-them and answers with results that are equal on every node. Reads look at this node's state at this
-moment; whether that is fresh enough has been decided by whoever asks.
+The replica passes committed entries to ``Store.apply_batch`` in index order. The store executes them and
+returns results that are identical on every node. Reads return this node's current state; the caller decides
+whether that is fresh enough.
 
-Vocabulary
-    *entry*: an index and maybe a command. *Record*: a row's bytes. *Raw key*: a table byte and a key.
-    *Tombstone*: what a deletion leaves, so that the index of a list does not fall;
-    one for a key, one for a whole deleted *tree*. *Mark*: 16 bytes of hash of one record; the
-    *digest* is the sum of all marks. *Meta*: applied index, table indexes, counters and digest, in
-    one record. *Change*: what one entry did to one key; the *window* is what is kept of them, *floor* where
-    it begins. *Engine*: the ordered map of bytes below; *batch*: what it
-    writes atomically. *Dump*, *load*: the state as chunks, and back.
+Terms
+    - *Engine*: the ordered map of bytes that holds the data. A *batch* is written to it atomically.
+    - *Raw key*: a table byte followed by a key. *Record*: the encoded value of a row.
+    - *Mark*: the 16-byte hash at the start of a record. The *digest* is the sum of all marks.
+    - *Meta record*: the applied index, table indexes, counters and digest.
+    - *Tree*: all keys under a prefix.
+    - *Tombstone*: the record of a deleted key or tree. It keeps the index of a list from decreasing.
+    - *Change*: the effect of one entry on one key. The *history* retains the changes above its *floor*.
+    - *Steps*: a generator that yields wherever long work may pause (``kvnode.scheduling.steps``).
 
 Invariants
-    - One call of ``apply_batch`` is one engine batch: the changes, the applied index and the digest
-      are on disk together or not at all (RC-6). What a crash loses is a suffix of the batches, which
-      the Raft log replays (RC-10).
-    - A batch whose work is long is done in *steps* (``Store.applying``), with others' turns in between.
-      Readers see the state before until all of it takes effect in one step; where it pauses changes nothing.
-    - Entries are applied once, without gaps, in order; a gap, a repetition or an unknown command
-      stops the node (RC-29, RC-75).
-    - Results, records and digest depend on the entries alone: no clock, no chance, no set order, and
-      not on where batches begin and end (RC-28).
-    - Clients see *data indexes*: the log index of an entry plus an offset that only a restore raises.
-      ``create_index <= modify_index <= kv_index <= data_index``. A write that changes nothing moves none
-      of them and notifies no listener.
-    - A key is locked by a session that exists, and is let go in the very entry that ends it. A lock that
-      stands in the log behind the end of a session, and was proposed without knowing of it, is refused
-      while there is a lock-delay (RC-62).
-    - A key that expires is deleted only by a command that names the index at which its time began: never
-      after it was written anew.
-    - A write with an idempotency key is executed once, and its result told to every later one (RC-58).
-    - A session ends in the very entry in which one of its checks turns critical or is removed, or its node is
-      deregistered. Each kind of read of the registry has an index, which never falls.
-    - A transaction is one entry and one index; if any operation fails, nothing of it remains (RC-66).
-    - Every change above ``history_floor`` is kept, at most one per key and entry: a reader that goes on
-      from its last one misses none and sees none twice. What is trimmed is trimmed by an entry.
-    - The cluster's feature level is raised by an entry, and kept by snapshots and restores.
-    - The digest counts keys, sessions, lock-delays and tombstones, is kept per write and known for the last
-      32,768 indexes, so that nodes compare themselves at a common index (RC-74).
-    - A restore is staged in rows that no read sees, and takes effect at one entry, by a fresh engine in the
-      place of the old one (``restore``). The index of a read is never below that of the last restore.
-    - An engine with rows but without the meta record is no store: never "empty" (RC-50).
+    - Each call of ``apply_batch`` is one engine batch, so the writes, the applied index and the digest reach
+      the disk together or not at all (RC-6). A crash loses only a suffix of the batches, which the Raft log
+      replays (RC-10).
+    - A long batch runs in steps (``Store.applying``). Readers see the old state until the whole batch is
+      committed, and the pauses do not affect the result.
+    - Entries are applied exactly once and in order. A gap, a repetition or an unknown command stops the node
+      (RC-29, RC-75).
+    - Results, records and the digest depend only on the entries: not on clocks, randomness, set iteration
+      order or batch boundaries (RC-28).
+    - Clients see *data indexes*: an entry's log index plus an offset that only a restore raises.
+      ``create_index <= modify_index <= kv_index <= data_index``. A write that changes nothing leaves the
+      first three unchanged and notifies no listener.
+    - Only an existing session can hold a lock, and the entry that destroys the session releases the lock. A
+      lock request that was proposed before the leader saw that entry fails if it has a lock-delay (RC-62).
+    - A key expires only through a command that names the index at which its TTL started, so a key that was
+      rewritten in the meantime survives.
+    - A write with an idempotency key is executed once, and retries return the stored result (RC-58).
+    - A session is invalidated by the same entry that makes one of its checks critical, removes the check or
+      deregisters its node. The index of each kind of catalog read never decreases.
+    - A transaction is one entry with one index. If any operation fails, none takes effect (RC-66).
+    - Every change above ``history_floor`` is retained, at most one per key and entry. A reader that resumes
+      from its last position sees each change exactly once. The history is trimmed only by log entries.
+    - The feature level is raised by an entry, and is preserved by snapshots and restores.
+    - The digest covers all tables except the history, staged restores and derived tables. It is known for
+      the last 32,768 indexes, so that nodes can compare their state at a common index (RC-74).
+    - A restore is staged in rows that reads cannot see. It takes effect at one entry, when a new engine
+      replaces the old one. No read reports an index below that of the last restore.
+    - An engine that has rows but no meta record is corrupt, and is never treated as empty (RC-50).
 
-Not here, on purpose: time (tombstones, sessions and lock-delays end by a command that the leader
-proposes, or at the word of a command that it has judged),
-locking in the sense of threads (one task owns the store), waiting (``listeners`` are told of changes),
-syncs (the replica decides when to flush), JSON and URLs.
+The store deliberately has no clock (the leader proposes all expirations), no thread locks (one task owns it),
+no waiting (it notifies ``Store.listeners``), no syncs (the replica decides when to flush) and no HTTP.
 
-Where to read on: ``commands`` says how a command is declared. ``kv``, ``locks``, ``txn``, ``registry``,
-``control``, ``history``, ``extensions``, ``idempotency`` and ``restore`` hold them, each with what it does.
-``steps`` says how long work pauses, ``batch`` how the entries of a batch see each other, ``records`` and
-``registry_records`` what is stored, ``view``, ``paging`` and ``registry_reads`` how much of it is read at
-once; ``DESIGN.md`` has the reasons and the measurements.
+``commands`` defines the commands and their handlers, starting with ``commands.base``. ``encoding`` defines
+the stored formats. ``batch`` and ``apply`` are the write path, and ``precompute`` speeds up large deletes.
+``readable``, ``view``, ``paging`` and ``catalog_reads`` are the read path. ``DESIGN.md`` gives the rationale.
 """

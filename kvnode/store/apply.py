@@ -1,4 +1,4 @@
-"""Applies entries to a batch, one after the other. Every write of every node goes through here."""
+"""The loop that applies entries to a batch. Every write on every node passes through it."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from kvnode.store.commands.table import HANDLERS
 from kvnode.store.results import Result
 
 UNSTORABLE: Final = (StructError, TypeError, ValueError)
-"""What a command raises whose fields cannot be stored."""
+"""The exceptions that a handler raises if a field of its command cannot be encoded."""
 
 
 SHORT_AT_ONCE: Final = 4
-"""Entries in one step. Each takes some microseconds, or some hundred if its key has to come from the disk."""
+"""Entries applied per step. Each takes a few microseconds, or a few hundred if it reads from disk."""
 
 
 def apply_entries(
@@ -30,18 +30,18 @@ def apply_entries(
     digests: list[int],
     rows_max: int,
 ) -> Steps[Result] | None:
-    """Apply a few of the entries that have no result yet, up to one that takes several steps.
+    """Apply the next few entries, stopping at the first one that needs several steps.
 
     Args:
-        batch: Takes the changes.
-        entries: Log index and command. Handlers and results get the data index instead.
-        expected: The index of the first one without a result.
-        results: Get one for each.
-        digests: Gets the digest after each, at its index modulo the length of this list.
-        rows_max: No further one is begun once the batch has written more rows.
+        batch: Receives the writes.
+        entries: Pairs of log index and command. Handlers and results use the data index instead.
+        expected: The log index that the first entry without a result must have.
+        results: One result is appended for each applied entry.
+        digests: A ring buffer, by log index, that receives the digest after each entry.
+        rows_max: No further entry is started once the batch has written more rows than this.
 
     Returns:
-        The steps of that one; None: there was none.
+        The steps of the multi-step entry, which the caller must run, or None.
 
     Raises:
         InvariantBroken: See ``Store.apply_batch``.
@@ -68,13 +68,13 @@ def apply_entries(
             if not isinstance(done, Result):
                 return done
             results.append(done)
-        # Slots of indexes that are not applied yet: ``Store.digest_at`` does not look there.
+        # The batch is not committed yet, but ``Store.digest_at`` ignores slots above the applied index.
         digests[index % kept] = batch.digest
     return None
 
 
 def tell(listeners: dict[type[Change], Callable[..., None]], changes: list[Change]) -> None:
-    """Call whoever listens to each change, see ``Store.listeners``."""
+    """Call the listener of each change (see ``Store.listeners``)."""
     for change in changes:
         listener = listeners.get(type(change))
         if listener is not None:
@@ -82,6 +82,6 @@ def tell(listeners: dict[type[Change], Callable[..., None]], changes: list[Chang
 
 
 def unstorable(index: int, command: Command, error: Exception) -> InvariantBroken:
-    """Say which entry a node cannot store, and stops at."""
+    """Return the fatal error for an entry that cannot be encoded."""
     kind = type(command).__name__
     return InvariantBroken(f"entry {index} holds a {kind} that cannot be stored: {error}")

@@ -1,9 +1,8 @@
-"""The view through which one batch of entries reads and writes.
+"""The write buffer in which a batch of entries is applied.
 
-Writes gather in an overlay above the engine; reads look there first, so that entries of one batch see
-each other. The digest and the counters are kept here while the batch runs, and nothing is visible
-outside before the store has written everything in one engine batch (RC-6): a batch that fails leaves
-the store as it was.
+Writes accumulate in an overlay above the engine. Reads check the overlay first, so that later entries
+see earlier ones. The batch also tracks the digest and the counters. Nothing is visible to readers until
+the store commits everything in one engine batch (RC-6), so a failed batch leaves the store unchanged.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ from kvnode.store.engine import Prepared, Rows, Source, Write
 from kvnode.store.results import Result
 
 _COUNTED = tuple(name for name in Meta._fields if name != "applied_index")
-"""What a part of a batch hands back when it is merged."""
+"""The ``Meta`` fields that a batch tracks, and that ``merge`` copies from a fork."""
 
 _counters: Final = attrgetter(*_COUNTED)
 
@@ -66,13 +65,13 @@ _SUMS = ("count", "tree_tombstones", "sessions", "history_rows", "history_bytes"
 _INDEXES = ("kv_index", "tombstones_index", "session_index")
 
 _BLOCK: Final = 512
-"""Raw keys in one block of an ``_Order``; with twice as many it is split."""
+"""Raw keys per block of an ``_SortedKeys``. A block is split when it reaches twice this size."""
 
-_LOOKED_AT: Final = 64
-"""Rows that are looked at in one step."""
+_ROWS_PER_STEP: Final = 64
+"""Rows examined per step."""
 
 _ALIVE_MAX: Final = 256
-"""With more rows between them, deleted ones are not worth telling of."""
+"""A deleted range with more live rows than this is not reported to the engine as empty."""
 
 _from_bytes: Final = int.from_bytes
 _order: Final = Struct(">Q").pack
@@ -82,12 +81,14 @@ _revision_head: Final = REVISION_HEAD.pack
 
 
 CarryOut = Callable[..., Steps[Any]]
-"""Given a batch, the entry's index and a command: returns the outcome, of ``KvDeleteTree`` how many keys it
-deleted; None: something else was prepared, and it did nothing. See ``PreparedEntry.carry_out``."""
+"""Applies a precomputed command, given a batch, the entry's index and the command. Returns the result,
+or the number of deleted keys for ``KvDeleteTree``. Returns None without any effect if the
+precomputation does not match. See ``PreparedEntry.carry_out``.
+"""
 
 
-class _Order:
-    """Raw keys in order, in blocks: to add one costs the same however many there are."""
+class _SortedKeys:
+    """A sorted list of raw keys, split into blocks so that insertion stays cheap at any size."""
 
     __slots__ = ("_blocks", "_bounds", "count")
 
@@ -96,7 +97,7 @@ class _Order:
         self.count = len(found)
         self._blocks = [found[at : at + _BLOCK] for at in range(0, len(found) or 1, _BLOCK)]
         self._bounds = found[_BLOCK::_BLOCK]
-        """Where each block but the first begins."""
+        """The first key of each block except the first."""
 
     def add(self, raw: bytes) -> None:
         at = bisect_right(self._bounds, raw)
@@ -116,11 +117,11 @@ class _Order:
 
 
 class Batch:
-    """One batch under way, or a part of it that may still be given up. Used once, then thrown away."""
+    """The uncommitted writes of a batch of entries, or of a fork of such a batch. It is used only once."""
 
     __slots__ = (
         "_engine_scan",
-        "_history_stop",
+        "_history_bytes_max",
         "_sorted",
         "changes",
         "count",
@@ -137,7 +138,7 @@ class Batch:
         "instances",
         "kv_index",
         "overlay",
-        "prepared",
+        "precomputed",
         "prepared_rows",
         "recording",
         "session_index",
@@ -150,12 +151,12 @@ class Batch:
     def __init__(self, below: Source, meta: Meta) -> None:
         """Start on the state that ``meta`` describes."""
         self.engine_get: Callable[[bytes], bytes | None] = below.get
-        """The engine's own ``get``, for the hot path."""
+        """The ``get`` method of the underlying source, for the hot path."""
         self._engine_scan: Callable[[bytes, bytes], Rows] = below.scan
         self.overlay: dict[bytes, bytes | None] = {}
         """Raw keys written by this batch; None is a deletion."""
-        self._sorted: _Order | None = None
-        """The overlay's keys at the last scan."""
+        self._sorted: _SortedKeys | None = None
+        """The overlay's keys in sorted order, as of the last scan."""
         (
             _,
             self.kv_index,
@@ -173,31 +174,33 @@ class Batch:
             self.history_limit,
             self.index_offset,
         ) = meta
-        self._history_stop = 2 * self.history_limit
+        self._history_bytes_max = 2 * self.history_limit
         self.changes: list[Change] = []
         self.emptied: tuple[tuple[bytes, bytes], ...] = ()
-        """Ranges of raw keys, once of many rows, in which there is nothing but what ``overlay`` holds."""
+        """Large deleted ranges of raw keys. They contain only the rows that ``overlay`` holds."""
         self.event_fired = 0
-        """Index of the last event of this batch; 0: there was none."""
+        """Index of the last user event in this batch, or 0."""
         self.instances: dict[bytes, bytes] = {}
-        """For names of services a row that shows an instance, while it is there."""
+        """Caches one instance row per service name, which proves that the service still exists."""
         self.touched_nodes: dict[bytes, int] = {}
-        """By folded node name, the index to which this batch has moved the indexes of all its services."""
-        self.prepared: CarryOut | None = None
-        """Carries out a command by what was computed before, see ``prepared``; None: nothing was."""
+        """By lowercased node name, the index to which this batch has advanced all services of the node."""
+        self.precomputed: CarryOut | None = None
+        """Applies the precomputed command, if there is one (see ``precompute``)."""
         self.prepared_rows: Prepared | None = None
-        """What the engine holds ready and takes in together with this batch, see ``rest_on``."""
+        """Precomputed rows that the engine commits together with this batch (see ``rest_on``)."""
 
     def fork(self) -> Batch:
-        """Start a part of this batch, which sees it, and of which nothing remains unless it is merged."""
+        """Return a child batch that reads through this one. Its writes are discarded unless it is
+        merged.
+        """
         return Batch(self, self.meta(0))
 
     def merge(self, part: Batch) -> None:
-        """Take over everything that a part changed."""
+        """Adopt all writes and counters of a forked batch."""
         if self.overlay:
             self.overlay.update(part.overlay)
         else:
-            self.overlay = part.overlay  # however much it is
+            self.overlay = part.overlay  # avoids copying a large overlay
         for name in _COUNTED:
             setattr(self, name, getattr(part, name))
         self.changes += part.changes
@@ -207,13 +210,15 @@ class Batch:
             self.engine_get, self._engine_scan = part.engine_get, part._engine_scan
 
     def read_from(self, below: Source) -> None:
-        """Read from elsewhere what was not written here."""
+        """Replace the source of the rows that this batch has not written."""
         self.engine_get = below.get
         self._engine_scan = below.scan
 
     def rest_on(self, written: Batch, before: Meta, rows: Prepared) -> None:
-        """Go on above what another batch wrote on the state ``before``, which the engine holds ready as
-        ``rows``. None of these was written here: they come below all of ``overlay``.
+        """Adopt the precomputed batch ``written``, which was computed on the state ``before``.
+
+        The engine has staged its writes as ``rows``. This batch must not have written any of them yet,
+        because ``overlay`` is applied on top of them.
         """
         self.prepared_rows = rows
         self.digest = (self.digest + written.digest - before.digest) & DIGEST_MASK
@@ -226,10 +231,12 @@ class Batch:
         self.changes += written.changes
 
     def as_prepared(self, index: int, command: object) -> Steps[Result | None]:
-        """Carry a command out by what was computed before; None: that was not done, or is of no use."""
+        """Apply a command from its precomputed writes. Return None if there are none or they are
+        outdated.
+        """
         done: Result | None = None
-        if self.prepared is not None:
-            done = yield from self.prepared(self, index, command)
+        if self.precomputed is not None:
+            done = yield from self.precomputed(self, index, command)
         return done
 
     def get(self, raw: bytes) -> bytes | None:
@@ -240,17 +247,18 @@ class Batch:
         return self.engine_get(raw)
 
     def pair(self, key: bytes) -> tuple[bytes | None, KVPair | None]:
-        """Return a key's record, and what it says."""
+        """Return a key's encoded record and its decoded form, or None for both."""
         raw = KV + key
         record = self.get(raw)
         return record, None if record is None else decode_key(raw, record)
 
     def scan(self, start: bytes, stop: bytes) -> Rows:
-        """Yield this batch's view of ``[start, stop)``: first what the batch itself wrote, then what
-        the engine holds unchanged, each in byte order.
+        """Yield the rows in ``[start, stop)``: first the batch's own writes, then the unchanged engine
+        rows.
 
-        The batch may change rows that it was given while the iterator is open; rows that it adds
-        meanwhile may or may not be seen. The iterator must be exhausted or closed before the batch ends.
+        Each of the two groups is in byte order. Rows that were already yielded may be modified during
+        the scan; rows added during the scan may be missed. The iterator must be exhausted or closed
+        before the batch is committed.
         """
         overlay = self.overlay
         written = self._written(start, stop) if overlay else ()
@@ -273,23 +281,24 @@ class Batch:
     def _written(self, start: bytes, stop: bytes) -> list[bytes]:
         """Return the raw keys of the overlay in ``[start, stop)``, in order.
 
-        Sorts only what came since the last call: some commands scan a thousand times and write each time.
+        Only keys added since the last call are sorted, because some commands alternate scans and writes
+        a thousand times.
         """
         overlay, known = self.overlay, self._sorted
         if known is None or len(overlay) > 2 * known.count:
-            known = self._sorted = _Order(overlay)
-        # A dictionary keeps the order in which its keys came.
+            known = self._sorted = _SortedKeys(overlay)
+        # A dict preserves insertion order, so the new keys are at its end.
         for raw in islice(reversed(overlay), len(overlay) - known.count):
             known.add(raw)
         return known.between(start, stop)
 
     def empty_ranges(self) -> Steps[list[tuple[bytes, bytes]]]:
-        """Return what is left of ``emptied`` between the rows that were written there afterwards."""
+        """Return the ranges of ``emptied``, split around the rows that were written there afterwards."""
         ranges: list[tuple[bytes, bytes]] = []
         for start, stop in self.emptied:
             alive: list[bytes] = []
             rows = iter(self.overlay.items())
-            while len(alive) <= _ALIVE_MAX and (some := list(islice(rows, _LOOKED_AT))):
+            while len(alive) <= _ALIVE_MAX and (some := list(islice(rows, _ROWS_PER_STEP))):
                 alive += [raw for raw, row in some if row is not None and start <= raw < stop]
                 yield
             if len(alive) <= _ALIVE_MAX:
@@ -301,7 +310,7 @@ class Batch:
         return ranges
 
     def put(self, raw: bytes, record: bytes, old: bytes | None) -> None:
-        """Write a marked record in the place of ``old``, which ``get`` gave."""
+        """Write a marked record and update the digest. ``old`` is the current record, or None."""
         digest = self.digest + _from_bytes(record[:MARK_BYTES], "big")
         if old is not None:
             digest -= _from_bytes(old[:MARK_BYTES], "big")
@@ -309,20 +318,20 @@ class Batch:
         self.overlay[raw] = record
 
     def remove(self, raw: bytes, old: bytes) -> None:
-        """Delete a marked record, which ``get`` or ``scan`` gave as ``old``."""
+        """Delete a marked record and update the digest. ``old`` is the current record."""
         self.digest = (self.digest - _from_bytes(old[:MARK_BYTES], "big")) & DIGEST_MASK
         self.overlay[raw] = None
 
     def changed(self, index: int, key: bytes, old: bytes | None, cause: int) -> None:
-        """Note that the entry ``index`` changes a key: for the history, the index, and who waits.
+        """Record a key change in the history, advance the KV index and queue a notification.
 
-        Whoever writes or removes a key's record says so here, or by ``record`` for one of many keys.
+        Every handler that writes or removes a key must call this, or ``record`` for a bulk change.
 
         Args:
-            index: Of the entry.
-            key: The key.
-            old: Its record before the change; None: there was none.
-            cause: See ``records.Cause``.
+            index: The entry's index.
+            key: The changed key.
+            old: The key's previous record, or None for a new key.
+            cause: A ``records.Cause``.
         """
         if self.recording and not self.record(index, key, old, cause):
             finish(self.begin_anew(index))
@@ -330,15 +339,13 @@ class Batch:
         self.changes.append(named(KeyChange, (index, key, False)))
 
     def record(self, index: int, key: bytes, old: bytes | None, cause: int) -> bool:
-        """Keep a key's former record as history, only while ``recording``.
+        """Add a key's previous record to the history. Call this only while ``recording``.
 
-        False: there is no room; the caller lets the window ``begin_anew``.
-
-        What one entry does to a key is one change: the record before the first step counts, and the
-        last cause.
+        Several writes to a key in one entry count as one change, with the first previous record and the
+        last cause. Returns False if the history is full; the caller must then call ``begin_anew``.
         """
         overlay = self.overlay
-        # Every write comes here: the functions of ``change_records``, without calls.
+        # This runs for every write, so the functions of ``encoding.history`` are inlined.
         at = _order(index)
         raw = b"r" + _width(len(key)) + key + at
         if overlay.get(raw) is not None:
@@ -347,7 +354,7 @@ class Batch:
         if old is None:
             old = b""
         size = len(old)
-        if self.history_bytes + size > self._history_stop or index <= self.history_floor:
+        if self.history_bytes + size > self._history_bytes_max or index <= self.history_floor:
             return False
         checksum = crc32(raw, (size << 8 | cause) & 0xFFFFFFFF)
         overlay[raw] = _revision_head(REVISION_VERSION, cause, checksum) + old
@@ -359,12 +366,13 @@ class Batch:
 
     def _record_again(self, raw: bytes, cause: int) -> None:
         known = self.overlay[raw]
-        assert known is not None, "nothing is forgotten in the entry that did it"
+        assert known is not None, "an entry cannot trim its own changes"
         self.overlay[raw] = encode_revision(raw, cause, known[REVISION_HEAD.size :])
 
     def make_room(self, index: int, start: bytes, stop: bytes) -> Steps[None]:
-        """Begin the window anew at once if there is no room for the history of keys in ``[start, stop)``,
-        which this entry deletes: else much would be recorded first, and then dropped.
+        """Restart the history now if deleting the keys in ``[start, stop)`` would overflow it.
+
+        This avoids recording many changes only to drop them again.
         """
         at = _order(index)
         size = self.history_bytes
@@ -372,30 +380,31 @@ class Batch:
             for raw, old in rows:
                 if self.overlay and b"r" + _width(len(raw) - 1) + raw[1:] + at in self.overlay:
                     continue
-                if size + len(old) > self._history_stop:
+                if size + len(old) > self._history_bytes_max:
                     yield from self.begin_anew(index)
                     return
                 size += 2 * (8 + len(raw)) + len(old) + REVISION_HEAD.size + CHANGE_OVERHEAD
                 yield
 
     def begin_anew(self, index: int) -> Steps[None]:
-        """There is no room for what this entry does: let the window begin behind it.
+        """Restart the history after this entry, whose changes do not fit.
 
-        What it has recorded is dropped; what is older is trimmed by entries, a little at a time.
+        The changes that the entry has recorded so far are dropped. Later trims gradually remove the
+        older ones.
         """
         if self.history_floor >= index:
             return
         start = b"c" + _order(index)
         recorded: list[bytes] = []
         rows = iter(self.overlay)
-        while some := list(islice(rows, _LOOKED_AT)):
+        while some := list(islice(rows, _ROWS_PER_STEP)):
             recorded += [raw for raw in some if raw.startswith(start)]
             yield
         self._sorted = None
         for raw in recorded:
             row = self.overlay.pop(raw)
             if row is None:  # see ``PreparedEntry.is_spoilt``
-                assert self.prepared_rows is not None, "only what was prepared is taken back"
+                assert self.prepared_rows is not None, "only precomputed changes are undone"
                 continue
             del self.overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]]
             self.history_rows -= 1
@@ -404,13 +413,13 @@ class Batch:
         self.history_floor = index
 
     def limit_history(self, recording: bool, limit: int) -> None:
-        """From now on keep changes, or not, and this many bytes of them."""
+        """Enable or disable the history, and set its size limit in bytes."""
         self.recording = recording
         self.history_limit = limit
-        self._history_stop = 2 * limit
+        self._history_bytes_max = 2 * limit
 
     def forget(self, rows: Iterable[tuple[bytes, bytes]]) -> Steps[int]:
-        """Drop changes, given as ``scan`` gives them; return their number."""
+        """Remove the given rows of ``CHANGES`` and their revisions. Return their number."""
         overlay = self.overlay
         forgotten = size = 0
         for raw, row in rows:
@@ -424,7 +433,7 @@ class Batch:
         return forgotten
 
     def add_tombstone(self, table: bytes, key: bytes, index: int) -> None:
-        """Leave a tombstone, in the place of an older one."""
+        """Write a tombstone, replacing any older one for the same key."""
         raw = table + key
         old = self.get(raw)
         if old is not None:
@@ -436,7 +445,7 @@ class Batch:
         self.tombstones_index = index
 
     def remove_tombstone(self, raw: bytes, index: int) -> bool:
-        """Forget the tombstone with this raw key and index. False: it is not there."""
+        """Remove the tombstone with this raw key and index. Return False if it does not exist."""
         old = self.get(raw)
         if old is None or decode_tombstone(raw, old) != index:
             return False
@@ -451,7 +460,7 @@ class Batch:
         return find(self.get, SESSIONS + session_id, decode_session)
 
     def delay(self, key: bytes, index: int, delay_ns: int) -> None:
-        """Begin a lock-delay, in the place of an older one."""
+        """Start a lock-delay on a key, replacing any older one."""
         raw = DELAYS + key
         old = self.get(raw)
         if old is not None:
@@ -460,22 +469,22 @@ class Batch:
         self.overlay[order_key(index, raw, DELAY_ORDER)] = b""
 
     def end_delay(self, raw: bytes, old: bytes) -> None:
-        """Forget a lock-delay; ``old`` is its record."""
+        """Remove a lock-delay whose current record is ``old``."""
         self.remove(raw, old)
         self.overlay[order_key(decode_delay(raw, old)[0], raw, DELAY_ORDER)] = None
 
     def begin_ttl(self, key: bytes, index: int, ttl_ns: int) -> None:
-        """Note that a key expires; its record says the same."""
+        """Add a key to the TTL table. The caller writes the same TTL to the key's record."""
         self.overlay[TTLS + key] = KEY_TTL.pack(index, ttl_ns)
         self.changes.append(TtlChange(key, index, ttl_ns))
 
     def end_ttl(self, key: bytes) -> None:
-        """Note that a key does not expire any more, or is gone."""
+        """Remove a key from the TTL table."""
         self.overlay[TTLS + key] = None
         self.changes.append(TtlChange(key, 0, 0))
 
     def scan_in_order(self, start: bytes, stop: bytes) -> Rows:
-        """``scan``, in byte order throughout. Not on a part of a batch."""
+        """Like ``scan``, but entirely in byte order. It must not be called on a fork."""
         overlay = self.overlay
         mine = [
             (raw, record)
@@ -486,10 +495,10 @@ class Batch:
             yield from merge(mine, filter(lambda pair: pair[0] not in overlay, rows))
 
     def meta(self, applied_index: int) -> Meta:
-        """The meta record's content after this batch."""
+        """Return the meta record that describes the state after this batch."""
         return named(Meta, (applied_index, *_counters(self)))
 
     def writes(self, meta: Meta) -> Collection[Write]:
-        """Everything to hand to the engine, the meta record last."""
+        """Return all writes for the engine, including the meta record."""
         self.overlay[META_KEY] = encode_meta(meta)
         return self.overlay.items()

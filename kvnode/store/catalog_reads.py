@@ -1,7 +1,8 @@
-"""Reads of the registry, and the indexes that belong to them.
+"""Catalog queries, and the indexes that they report.
 
-The index of a read is the one of Consul's state store: of the table, or of the service; of a service that
-has no instance, the index at which any service last lost its last one, or that of the tables.
+As in Consul's state store, a read reports the index of its table or service. For a service without
+instances, it reports the index at which any service last lost its last instance, or else the index of
+the tables.
 """
 
 from __future__ import annotations
@@ -44,33 +45,33 @@ from kvnode.store.engine import Row, Source
 T = TypeVar("T")
 
 EachRow = Callable[[bytes, bytes], Iterator[Row | None]]
-"""Yields the rows of a range a few at a time, see ``View.each_row``."""
+"""Yields the rows of a range, fetching a few at a time (see ``View.each_row``)."""
 
 
 class Instance(NamedTuple):
-    """A service with its node and, where they were asked for, the checks that say how it is."""
+    """A service instance with its node and, if requested, its health checks."""
 
     node: Node
     service: Service
     checks: tuple[Check, ...]
-    """Those of the node first."""
+    """The node's checks, followed by the service's checks."""
 
 
 class Registry:
-    """The registry at one moment. Cheap; reads what it is asked for, and keeps nothing.
+    """Read access to the catalog. It is cheap to create and caches nothing.
 
-    What begins with ``each_`` is for reads that may be long: others may run between two items, and None comes
-    for a row that is hidden or gone.
+    The ``each_`` methods are for long reads. The caller may yield to the event loop between two items,
+    and receives None for each hidden or missing row.
     """
 
     __slots__ = ("_each_row", "_source")
 
     def __init__(self, source: Source, each_row: EachRow | None = None) -> None:
-        """Read from ``source``; without ``each_row`` all rows of a read are fetched at its begin."""
+        """Read from ``source``. Without ``each_row``, a query fetches all its rows when it starts."""
         self._source = source
         self._each_row = each_row
 
-    # -- one ----------------------------------------------------------------------------------------
+    # -- single records -----------------------------------------------------------------------------
 
     def node(self, name: str) -> Node | None:
         """Return a node, or None."""
@@ -87,52 +88,52 @@ class Registry:
     def _get(self, raw: bytes, decode: Callable[[bytes, bytes], T]) -> T | None:
         return find(self._source.get, raw, decode)
 
-    # -- many ---------------------------------------------------------------------------------------
+    # -- lists --------------------------------------------------------------------------------------
 
     def nodes(self) -> list[Node]:
-        """Return all nodes by name."""
+        """Return all nodes, ordered by name."""
         return list(filter(None, self.each_node()))
 
     def each_node(self) -> Iterator[Node | None]:
-        """Yield them."""
+        """Yield all nodes, ordered by name."""
         return self._decoded(NODES, b"", decode_node)
 
     def nodes_with(self, ids: Iterable[str]) -> list[Node]:
-        """Return the nodes that have one of these ids, in any case, by name. Only they are decoded."""
+        """Return the nodes with one of these IDs, ignoring case, ordered by name. No others are decoded."""
         wanted = set(map(fold, ids))
         with closing(self._source.scan(*key_range(NODES, b""))) as rows:
             found = [row for row in rows if folded_id(row[1]) in wanted]
         return [decode_node(*row) for row in sorted(found)]
 
     def nodes_after(self, after: Node | None, limit: int) -> list[Node]:
-        """Return a page of them; ``after`` is the last one of the page before."""
+        """Return a page of nodes. ``after`` is the last node of the previous page."""
         last = b"" if after is None else node_key(after.name)
         return [decode_node(*row) for row in self._page(NODES, b"", last, limit)]
 
     def services(self, node: str | None = None) -> Iterator[Service]:
-        """Yield the services of a node, or all, by node and id."""
+        """Yield the services of one node or of all nodes, ordered by node and ID."""
         return filter(None, self.each_service(node))
 
     def each_service(self, node: str | None = None) -> Iterator[Service | None]:
-        """Yield them."""
+        """Like ``services``, but yield None for each hidden row."""
         return self._decoded(SERVICES, _under(node), decode_service)
 
     def each_service_named(self, node: str, name: str) -> Iterator[Service | None]:
-        """Yield the services of a node that have a name, by id."""
+        """Yield a node's instances of the named service, ordered by ID."""
         begin = len(BY_NAME + fold(name)) + 1
         for row in self._rows(BY_NAME, fold(name, node) + b"\0"):
             yield None if row is None else self._get(SERVICES + row[0][begin:], decode_service)
 
     def checks(self, node: str | None = None) -> Iterator[Check]:
-        """Yield the checks of a node, or all, by node and id."""
+        """Yield the checks of one node or of all nodes, ordered by node and ID."""
         return filter(None, self.each_check(node))
 
     def each_check(self, node: str | None = None) -> Iterator[Check | None]:
-        """Yield them."""
+        """Like ``checks``, but yield None for each hidden row."""
         return self._decoded(CHECKS, _under(node), decode_check)
 
     def checks_after(self, after: Check | None, limit: int, node: str | None = None) -> list[Check]:
-        """Return a page of them; ``after`` is the last one of the page before."""
+        """Return a page of checks. ``after`` is the last check of the previous page."""
         last = b"" if after is None else check_key(after.node, after.check_id)
         return [decode_check(*row) for row in self._page(CHECKS, _under(node), last, limit)]
 
@@ -151,17 +152,17 @@ class Registry:
         start, stop = key_range(table, prefix)
         if self._each_row is not None:
             return self._each_row(start, stop)
-        return iter(sorted(self._source.scan(start, stop)))  # a batch begins with what it wrote
+        return iter(sorted(self._source.scan(start, stop)))  # a batch scan is not sorted
 
     def checks_of(self, node: str, service_id: str) -> list[Check]:
-        """Return the checks of a service by id; an empty service id: of the node itself."""
+        """Return the checks of a service, or of the node if ``service_id`` is empty, ordered by ID."""
         ids = self.rest(BY_SERVICE, fold(node, service_id) + b"\0")
         raws = [CHECKS + fold(node) + b"\0" + check_id for check_id in ids]
         found = [self._get(raw, decode_check) for raw in raws]
         return [check for check in found if check is not None]
 
     def each_check_of_service(self, name: str) -> Iterator[Check | None]:
-        """Yield the checks of every instance of a service by node and id."""
+        """Yield the checks of every instance of a service, ordered by node and ID."""
         node = ""
         of_node: list[Check] = []
         for instance in self.each_instance(name):
@@ -175,11 +176,11 @@ class Registry:
         yield from sorted(of_node, key=_check_id)
 
     def instances(self, name: str, *, checks: bool = False) -> list[Instance]:
-        """Return the instances of a service by node and id."""
+        """Return the instances of a service, ordered by node and ID."""
         return list(filter(None, self.each_instance(name, checks=checks)))
 
     def each_instance(self, name: str, *, checks: bool = False) -> Iterator[Instance | None]:
-        """Yield them."""
+        """Yield the instances of a service, ordered by node and ID."""
         prefix = fold(name) + b"\0"
         begin = len(BY_NAME) + len(prefix)
         folded, node = b"", None
@@ -197,21 +198,22 @@ class Registry:
             yield Instance(node, service, (*of_node, *own))
 
     def rest(self, table: bytes, prefix: bytes) -> list[bytes]:
-        """Return what stands behind a prefix in a derived table, in order."""
+        """Return the sorted key suffixes of the rows under a prefix in a derived table."""
         start, stop = key_range(table, prefix)
         return sorted(raw[len(start) :] for raw, _ in self._source.scan(start, stop))
 
     # -- indexes ------------------------------------------------------------------------------------
 
     def index(self, *names: str) -> int:
-        """Return the highest of some indexes; 0 when none was ever moved."""
+        """Return the highest of the named indexes, or 0 if none has been set."""
         found = [self._get(INDEXES + fold(name), decode_tombstone) for name in names]
         return max((index for index in found if index is not None), default=0)
 
     def newest_index(self) -> int:
-        """Return the index of the last change of any node, service or check.
+        """Return the index of the last change to any node, service or check.
 
-        The index of a single service says less: it stays when a check goes over to another service.
+        The index of a single service is not a substitute, because it does not advance when a check
+        moves to another service.
         """
         return self.index(NODE_INDEX, SERVICE_INDEX, CHECK_INDEX)
 

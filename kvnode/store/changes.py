@@ -1,6 +1,6 @@
-"""What entries have changed, for whoever listens to the store: one list for each batch.
+"""The notifications that the store sends to its listeners after each batch.
 
-A class is registered in ``Store.listeners`` with a function that takes its fields.
+``Store.listeners`` maps each class to a callback that takes the class's fields as arguments.
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ class KeyChange(NamedTuple):
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     key: bytes
     is_tree: bool
-    """It is a prefix. The empty one stands for everything, also when the state was replaced."""
+    """Whether ``key`` is a prefix. The empty prefix means all keys, and is also sent after ``replace``."""
 
 
 class TtlChange(NamedTuple):
-    """The time of a key began, or it does not expire any more."""
+    """A key's TTL was started, restarted or removed."""
 
     key: bytes
-    """Empty: any key, the state was replaced."""
+    """Empty if the whole state was replaced."""
     since: int
-    """Index at which its time began; 0: it does not expire."""
+    """The index at which the TTL started, or 0 if it was removed."""
     ttl_ns: int
 
 
 class SessionChange(NamedTuple):
-    """A session began or ended."""
+    """A session was created or destroyed."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     session_id: str
-    """Empty: any session, the state was replaced."""
+    """Empty if the whole state was replaced."""
     session: Session | None
-    """None: it ended."""
+    """None if the session was destroyed."""
 
 
 class EventFired(NamedTuple):
@@ -47,25 +47,25 @@ class EventFired(NamedTuple):
 
 
 class RegistryChange(NamedTuple):
-    """An index of the registry has moved, see ``registry.touch``."""
+    """A named index has advanced (see ``commands.catalog.touch``)."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     name: bytes
-    """Folded; empty: any, the state was replaced."""
+    """The lowercased name of the index. Empty if the whole state was replaced."""
 
 
 class CheckChange(NamedTuple):
-    """A check was written, be it with the content that it had, or removed."""
+    """A check was removed or written, possibly with unchanged content."""
 
     check: Check | None
-    """Without a status: it was removed. None: any check, the state was replaced."""
+    """An empty status means that the check was removed. None means that the whole state was replaced."""
 
 
 class StagingChange(NamedTuple):
-    """What is staged for a restore has changed, see ``restore``."""
+    """The staged data of a restore has changed (see ``commands.restore``)."""
 
     is_gone: bool
-    """All of it was dropped; else there is one more piece."""
+    """True if all staged data was dropped, and False if a piece was added."""
 
 
 Change = (

@@ -1,7 +1,7 @@
-"""The seam below the store: an ordered map of bytes with atomic batches.
+"""The interface of the storage engine: an ordered map of bytes with atomic batches.
 
-Two engines keep this contract: ``kvnode.disk.rocks.engine`` (RocksDB) and
-``tests.store.memory`` (for tests and the simulator). One contract test runs over both.
+It is implemented by ``kvnode.disk.rocks.engine`` (RocksDB) and by ``tests.store.memory`` (for tests and
+the simulator). The same contract tests run against both.
 """
 
 from __future__ import annotations
@@ -20,17 +20,18 @@ Row = tuple[bytes, bytes]
 """A key and its value."""
 
 Rows = Generator[Row, None, None]
-"""Pairs of a scan. A generator, so that it can be closed before its end: use ``contextlib.closing``
-wherever it may not be exhausted."""
+"""The rows of a scan. Use ``contextlib.closing`` unless the generator is certain to be exhausted."""
 
 
-_AT_FIRST: Final = 8
-_AT_ONCE: Final = 64
-"""To begin another scan costs as much as five pairs. Many ranges have few, or only the first is wanted."""
+_FIRST_FETCH_ROWS: Final = 8
+_FETCH_ROWS: Final = 64
+"""Rows per fetch of ``in_parts``. Starting a scan costs as much as five rows. The first fetch is
+smaller, because many ranges are short or only their first row is needed.
+"""
 
 
 class Source(Protocol):
-    """Whatever rows are read from: an engine, or a batch under way."""
+    """Anything that rows can be read from, such as an engine, a view or a batch."""
 
     @property
     def get(self) -> Callable[[bytes], bytes | None]:
@@ -43,31 +44,33 @@ class Source(Protocol):
 
 
 def in_parts(scan: Callable[[bytes, bytes], Rows], start: bytes, stop: bytes) -> Rows:
-    """Yield the pairs of a scan, of which a few are fetched at a time: so between two of them other ones may
-    be read, and from a snapshot whenever there is time.
+    """Yield the rows of a range, fetching a few at a time.
+
+    No engine iterator stays open between two rows, so the caller may run other scans. On a snapshot it
+    may also pause for any length of time.
     """
-    at_once = _AT_FIRST
+    fetch_rows = _FIRST_FETCH_ROWS
     while True:
         with closing(scan(start, stop)) as rows:
-            found = list(islice(rows, at_once))
+            found = list(islice(rows, fetch_rows))
         yield from found
-        if len(found) < at_once:
+        if len(found) < fetch_rows:
             return
         start = found[-1][0] + b"\0"
-        at_once = _AT_ONCE
+        fetch_rows = _FETCH_ROWS
 
 
 class EngineSnapshot(Protocol):
-    """A consistent, read-only view of one moment. Must be closed; keep it short-lived."""
+    """A consistent, read-only view. It must be closed and should be short-lived."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value, or None."""
         ...
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
-        """Yield pairs with ``start <= key < stop`` in byte order (or backwards); ``stop`` None is the end.
+        """Yield pairs with ``start <= key < stop`` in byte order, or in reverse. ``stop`` may be None.
 
-        One scan at a time: opening another ends the first.
+        Only one scan can be open at a time; starting another invalidates the first.
         """
         ...
 
@@ -77,10 +80,10 @@ class EngineSnapshot(Protocol):
 
 
 class Prepared(Protocol):
-    """A batch that an engine holds ready."""
+    """A batch that the engine has staged but not committed."""
 
     def close(self) -> None:
-        """Give it up, unless it was written. Idempotent."""
+        """Discard the batch unless it was committed. Idempotent."""
         ...
 
 
@@ -88,61 +91,65 @@ class ReadableEngine(Protocol):
     """The read-only part of ``Engine``."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value, or None. Sees every batch written before."""
+        """Return the value, or None. All earlier batches are visible."""
         ...
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
-        """Yield pairs with ``start <= key < stop`` in byte order (or backwards).
+        """Yield pairs with ``start <= key < stop`` in byte order, or in reverse.
 
-        The iterator sees the moment of the call. It must be exhausted or closed before the next
-        write is made; callers page instead of holding it.
+        The iterator sees the state at the time of the call. It must be exhausted or closed before the
+        next write, so long reads must paginate.
         """
         ...
 
     def snapshot(self) -> EngineSnapshot:
-        """Open a consistent view of this moment, cheap; may be read in another thread."""
+        """Open a consistent view of the current state. This is cheap, and another thread may read it."""
         ...
 
 
 class Engine(ReadableEngine, Protocol):
-    """An ordered map of bytes. Keys are not empty, and do not begin with eight bytes of 0xff, where an
-    engine may keep records of its own. Owned by one thread except where stated.
+    """An ordered map of bytes. It is owned by one thread, except where a method states otherwise.
+
+    Keys must not be empty. Keys that start with eight 0xff bytes are reserved for the engine.
     """
 
     def write(self, batch: Sequence[Write]) -> None:
-        """Apply all writes in order, atomically: a crash keeps all of them or none.
+        """Apply all writes in order and atomically.
 
-        Not synced: a crash may lose this batch and every later one, never an earlier one alone.
+        The write is not synced. A crash can lose this batch, but then it also loses all later ones.
 
         Raises:
-            DiskFailed: The engine refused. The node must stop.
+            DiskFailed: The write failed. The node must stop.
         """
         ...
 
     def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
-        """Do what ``write`` does, for a large batch in steps. Nothing of it is visible, or kept by a
-        crash, before the last one; nothing else may be written meanwhile. Who gives it up wrote nothing.
+        """Like ``write``, but in steps, for a large batch.
 
-        ``prepared``, from ``preparing``, is written together with the batch, and before it.
+        Nothing is visible or survives a crash before the last step, so abandoning the steps writes
+        nothing. No other write may happen meanwhile. ``prepared``, the result of ``preparing``, is
+        committed atomically with ``batch`` and is ordered before it.
         """
         ...
 
     def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
-        """Hold a large batch ready for ``writing``, in steps, beside other writes. It is not empty.
+        """Stage a large, non-empty batch for ``writing``, in steps. Other writes may continue
+        meanwhile.
 
-        Its rows are taken a few in each step, and take little memory from then on.
+        Each step consumes a few rows, and staged rows use little memory.
         """
         ...
 
     def note_empty(self, start: bytes, stop: bytes) -> None:
-        """Hear that many rows with ``start <= key < stop`` were deleted, and that none is left there."""
+        """Hint that many rows with ``start <= key < stop`` were deleted and that the range is now empty."""
         ...
 
     def flush(self) -> None:
-        """Make everything written so far durable. Slow: runs in a worker thread, beside writers.
+        """Make all earlier writes durable. This is slow and runs in a worker thread, concurrently with
+        writes.
 
         Raises:
-            DiskFailed: Never retry.
+            DiskFailed: The flush failed. It must not be retried.
         """
         ...
 
@@ -152,20 +159,21 @@ class Engine(ReadableEngine, Protocol):
 
 
 class EngineFactory(Protocol):
-    """Makes engines in numbered generations, so that a restore swaps in atomically (RC-37)."""
+    """Creates engines in numbered generations, so that a restore can replace one atomically (RC-37)."""
 
     def open_current(self) -> Engine:
         """Open the current generation, creating the first one in an empty directory."""
         ...
 
     def create_next(self) -> Engine:
-        """Create an empty engine beside the current one; left-overs of a failed try are removed."""
+        """Create an empty engine alongside the current one, removing the remains of any failed attempt."""
         ...
 
     def switch_to_next(self) -> None:
-        """Make the one from ``create_next`` current, durably, in one step. It must be flushed.
+        """Make the engine from ``create_next`` current, durably and atomically. It must have been
+        flushed.
 
-        The old generation's files are removed once its engine is closed, at the latest at the next
+        The old generation's files are removed when its engine is closed, or at the latest by the next
         ``open_current``.
         """
         ...

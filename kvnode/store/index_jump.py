@@ -1,8 +1,9 @@
-"""Moves a store to a much higher index, offline, for disaster recovery.
+"""Advances a store to a much higher index, offline, for disaster recovery.
 
-The survivor of a lost majority may lack entries that clients have seen. After the jump, every new index is
-above those, so fencing tokens keep rising. As after a restore, the index of every read is at least that of
-the jump, which wakes blocking queries. The history starts there, which makes change feeds start again.
+A node that survives the loss of quorum may lack entries that clients have seen. After the jump, every
+new index is above those entries, so fencing tokens keep increasing. As after a restore, every read
+reports at least the index of the jump, which wakes blocking queries. The history restarts there, which
+forces change feeds to resynchronize.
 
 Only formats of feature level 0 are written, so the store keeps its level.
 """
@@ -24,7 +25,7 @@ _NO_RESTORE: Final = "00000000-0000-0000-0000-000000000000"
 def jump_to(engine: Engine, log_index: int) -> None:
     """Set the applied index in one atomic write. A ``Store`` on this engine must be opened again."""
     meta = read_meta(engine)
-    assert log_index > meta.applied_index, "indexes only rise"
+    assert log_index > meta.applied_index, "the index must increase"
     index = log_index + meta.index_offset
     batch = Batch(engine, meta)
     with closing(engine.scan(*key_range(INDEXES, b""))) as rows:

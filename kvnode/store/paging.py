@@ -1,9 +1,9 @@
-"""One page of a list, read a row at a time from a view of one moment.
+"""Pagination of key listings, read one row per step from a point-in-time view.
 
-Names come in byte order or backwards. With a separator each is cut after the first one that follows the
-prefix, as by Consul's ``?keys``, and equal names come once; what lies under a cut name is jumped over. A page
-costs what it holds, whatever lies before or behind it: so its index is that of the whole table, since finding
-the prefix's own would read every row.
+Names are returned in ascending or descending byte order. As with Consul's ``?keys``, a separator
+truncates each name after its first occurrence beyond the prefix. Each truncated name is returned once,
+and the keys under it are skipped. The cost of a page depends only on its size. For that reason a page
+reports the index of the whole KV table: the index of the prefix would require reading every row.
 """
 
 from __future__ import annotations
@@ -16,58 +16,58 @@ from kvnode.store.encoding.records import KV, key_range, successor
 from kvnode.store.engine import EngineSnapshot
 
 SKIP_AFTER_ROWS: Final = 16
-"""So many rows under a cut name are read one by one before the rest is jumped over: a jump costs about as
-much as ten rows."""
+"""Rows under a truncated name that are read before seeking past the rest. A seek costs about ten rows."""
 
 Taker = Callable[[bytes, bytes], bool]
-"""Takes the raw key of a name, which may be cut, and the record of the first key under it. False: there is no
-room for it, and the page ends before it."""
+"""Receives the raw key of a possibly truncated name, and the record of the first key under it. Returns
+False if the name does not fit, which ends the page before it.
+"""
 
 
 class Page(NamedTuple):
-    """Which part of a list; every bound is optional."""
+    """Selects a page of a listing. Every field is optional."""
 
     limit: int | None = None
-    """At most so many names; 1 or more."""
+    """The maximum number of names, at least 1."""
     after: bytes | None = None
-    """Leave out everything up to and including this name, in the order asked for; it need not exist."""
+    """Start after this name in the requested order. The name need not exist."""
     reverse: bool = False
-    """From the last to the first."""
+    """List in descending order."""
     start: bytes | None = None
-    """No name below this one, whatever the order."""
+    """The inclusive lower bound, in either order."""
     end: bytes | None = None
-    """No name from this one on."""
+    """The exclusive upper bound, in either order."""
 
 
 class PageWalk:
-    """One page under way.
+    """An incremental scan of one page.
 
     Attributes:
-        next_after: ``Page.after`` of the next page; None while there is none known, and at the end of a
-            walk when the list ends here.
+        next_after: The ``Page.after`` value for the next page. None during the scan, and if this page
+            is the last one.
     """
 
     def __init__(
         self, snapshot: EngineSnapshot, prefix: bytes, separator: bytes, page: Page
     ) -> None:
-        """Begin at the first row of the page; ``separator`` empty: names are not cut."""
+        """Position the scan at the start of the page. An empty ``separator`` disables truncation."""
         self._snapshot = snapshot
         self._cut_from = len(prefix) + 1
         self._separator = separator
         self._page = page
         self._start, self._stop = _bounds(prefix, separator, page)
         self._last: bytes | None = None
-        """The last name that was taken."""
+        """The last name that was added to the page."""
         self._count = 0
         self.next_after: bytes | None = None
 
     def steps(self, take: Taker) -> Iterator[None]:
-        """Read on, a row per step, giving ``take`` each name once."""
-        while self._start < self._stop and (yield from self._stretch(take)):
+        """Read the page one row per step, and call ``take`` once for each name."""
+        while self._start < self._stop and (yield from self._scan_until_seek(take)):
             pass
 
-    def _stretch(self, take: Taker) -> Generator[None, None, bool]:
-        """Read until the page ends, False, or until a long subtree is to be jumped over, True."""
+    def _scan_until_seek(self, take: Taker) -> Generator[None, None, bool]:
+        """Scan until the page ends and return False, or until a seek is needed and return True."""
         subtree: bytes | None = None
         seen = 0
         reverse = self._page.reverse
@@ -76,7 +76,7 @@ class PageWalk:
                 if subtree is not None and raw.startswith(subtree):
                     seen += 1
                     if seen > SKIP_AFTER_ROWS:
-                        self._jump(subtree)
+                        self._seek_past(subtree)
                         return True
                 else:
                     subtree, seen = self._cut(raw), 0
@@ -98,7 +98,7 @@ class PageWalk:
         self._last = name[1:]
         return True
 
-    def _jump(self, subtree: bytes) -> None:
+    def _seek_past(self, subtree: bytes) -> None:
         if self._page.reverse:
             self._stop = subtree
             return
@@ -108,7 +108,7 @@ class PageWalk:
 
 
 def _bounds(prefix: bytes, separator: bytes, page: Page) -> tuple[bytes, bytes]:
-    """Return ``[start, stop)`` of the raw keys that the page is looked for in."""
+    """Return the range ``[start, stop)`` of raw keys to scan for a page."""
     start, stop = key_range(KV, prefix)
     if page.start is not None:
         start = max(start, KV + page.start)
@@ -121,6 +121,6 @@ def _bounds(prefix: bytes, separator: bytes, page: Page) -> tuple[bytes, bytes]:
         return start, min(stop, KV + after)
     first: bytes | None = KV + after + b"\0"
     if separator and after.startswith(prefix) and separator in after[len(prefix) :]:
-        first = successor(KV + after)  # with everything that was rolled up in it
+        first = successor(KV + after)  # also skip the keys under the truncated name
     assert first is not None, "no table byte is 0xff"
     return max(start, first), stop

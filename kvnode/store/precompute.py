@@ -1,13 +1,13 @@
-"""What a large command writes, computed before its entry is applied.
+"""Precomputes the writes of a large command before its entry is applied.
 
-The work of deleting, copying or moving a tree, of ending a session or of removing a node grows with what
-there is, and later entries cannot be applied meanwhile. Nearly all that it writes is known beforehand, if the
-entry's index is: the history of the changed keys has it in its raw keys. So whoever knows that index
-prepares the command on a state of some moment, in steps, while other entries are applied. At its own place
-the entry then needs little.
+Deleting, copying or moving a tree, destroying a session and removing a node take time proportional to
+the data, and later entries must wait meanwhile. Almost all of the writes can be computed in advance,
+provided that the entry's index is known, because that index is part of the history's raw keys. A node
+therefore precomputes the command on a snapshot, in steps, while other entries are applied. Applying the
+entry itself then takes little time.
 
-This is about time and never about the outcome: what does not fit is not used, and the command is carried out
-as if nothing had been prepared. A node that did not prepare, or stopped on the way, ends in the same state.
+Precomputation affects only timing, never the outcome. If its result is outdated, it is discarded and
+the command is applied normally. A node that does not precompute reaches the same state.
 """
 
 from __future__ import annotations
@@ -45,21 +45,23 @@ from kvnode.store.engine import Engine, EngineSnapshot, Prepared, Rows, Write, i
 from kvnode.store.results import Result
 
 CHANGED_MAX: Final = 1000
-"""Keys of the tree that may change meanwhile: each is looked at in the place of the entry."""
+"""Maximum number of keys in the tree that may change meanwhile. Each is corrected when the entry is
+applied.
+"""
 WRITTEN_MAX: Final = 100_000
-"""Rows of any kind that others may write while a command is prepared."""
+"""Maximum number of rows that other entries may write while a command is precomputed."""
 _SLACK: Final = 256 * 1024
-"""More than the history of an empty key takes, however long its name is."""
+"""An upper bound on the history size of one key with an empty value."""
 _KEYS_PER_SERVICE: Final = 4
-"""To remove a service with a check takes as long as to release so many keys."""
+"""Removing a service with one check takes as long as releasing this many keys."""
 _TREES_MAX: Final = 8
-"""Of one transaction, looked at to find a large one."""
-_ROWS_AT_ONCE: Final = 16
-"""Of a tree, deleted in one step."""
+"""Maximum number of trees in a transaction that are examined to find a large one."""
+_ROWS_PER_STEP: Final = 16
+"""Keys of a tree that are deleted per step."""
 
 
 def parts_of(command: Command) -> list[Command]:
-    """Return what may be worth preparing of a command: itself, or the trees that a transaction deletes."""
+    """Return the candidates for precomputation: the command itself, or a transaction's tree deletes."""
     command = without_permit(command)
     if isinstance(command, Idempotent):
         command = command.command
@@ -70,8 +72,10 @@ def parts_of(command: Command) -> list[Command]:
 
 
 def extent_of(command: Command) -> tuple[bytes, bytes, int] | None:
-    """Return which rows say how much work a command is, as a range of raw keys, and for how many keys each of
-    them counts; None: it is not worth preparing.
+    """Return the range of raw keys that determines a command's cost, and the weight of each row in
+    keys.
+
+    Returns None for a command that is never precomputed.
     """
     if isinstance(command, KvDeleteTree):
         return *key_range(KV, command.prefix), 1
@@ -85,14 +89,14 @@ def extent_of(command: Command) -> tuple[bytes, bytes, int] | None:
 
 
 class PreparedEntry(ABC):
-    """What the entry ``at`` writes, if it holds ``command``.
+    """The precomputed writes of ``command``, valid if it is applied at log index ``at``.
 
     Attributes:
-        command: What is prepared.
-        at: Log index of the entry.
-        keys: How many are to be deleted, or released; counted while it is prepared.
-        steps: The work. Whoever has time does some of it, but nobody once the entry ``is_due``.
-        is_ready: Whether all of it is done.
+        command: The command to precompute.
+        at: The log index of its future entry.
+        keys: The number of keys to delete or release, counted during precomputation.
+        steps: The remaining work. The owner runs it in the background until ``is_due`` is set.
+        is_ready: Whether the precomputation is complete.
         is_due: Whether the entry is being applied.
     """
 
@@ -112,7 +116,7 @@ class PreparedEntry(ABC):
     )
 
     def __init__(self, engine: Engine, meta: Meta, command: Command, at: int) -> None:
-        """Begin on the present state, which ``meta`` describes. No entry is being applied."""
+        """Start from the current state, which ``meta`` describes. No entry may be in progress."""
         assert at > meta.applied_index, "the entry is applied already"
         self.command = command
         self.at = at
@@ -123,12 +127,12 @@ class PreparedEntry(ABC):
         self._engine = engine
         self._before = meta
         self._written = Batch(engine, meta)
-        """What the command writes."""
+        """The batch that receives the command's writes."""
         self._rows: Prepared | None = None
         self._snapshot = engine.snapshot()
-        self.steps = self._prepare()
+        self.steps = self._precompute()
 
-    def _prepare(self) -> Steps[None]:
+    def _precompute(self) -> Steps[None]:
         with closing(self._snapshot):
             rows = yield from self._compute()
             if rows is not None:
@@ -137,38 +141,41 @@ class PreparedEntry(ABC):
 
     @abstractmethod
     def _compute(self) -> Steps[Iterable[Write] | None]:
-        """Carry the command out on the snapshot; return what it writes, if anything. That may be computed
-        while it is taken.
-        """
+        """Run the command on the snapshot. Return its writes, possibly as a lazy iterable, or None."""
 
     @abstractmethod
     def notice(self, overlay: Collection[bytes]) -> bool:
-        """Take note of what an earlier entry is about to write.
+        """Track the rows that an earlier entry is about to write.
 
         Returns:
-            False if that is too much: what is prepared is of no use any more.
+            False if too many rows have changed, so that the precomputation must be discarded.
         """
 
     @abstractmethod
     def _fits(self, batch: Batch) -> bool:
-        """Whether the entry would do now what was prepared, but for what ``_correct`` does."""
+        """Whether the precomputed writes are still valid, apart from the changes that ``_correct``
+        makes.
+        """
 
     @abstractmethod
     def _correct(self, batch: Batch) -> Steps[Any]:
-        """Do the rest above what was prepared, let the batch see both, and return the outcome."""
+        """Apply the remaining writes, make the precomputed ones visible to the batch, and return the
+        result.
+        """
 
     def carry_out(
         self, batch: Batch, index: int, command: Command, named: Collection[bytes] = ()
     ) -> Steps[Any]:
-        """Do what was prepared, see ``batch.CarryOut``.
+        """Apply the precomputed command (see ``batch.CarryOut``).
 
-        ``named``: raw keys that the entry may write besides. Their history has to be in the batch itself.
+        ``named`` lists other raw keys that the entry may write. Their history must be written by the
+        batch itself.
         """
         if (index, command) != (self._index, self.command) or batch.prepared_rows is not None:
             return None
         self.is_due = True
         if not self.is_ready:
-            yield _nothing  # it comes behind what is being done for ``steps``
+            yield _worker_barrier  # wait for any worker job that ``steps`` has started
             yield from self.steps
         self.notice(named)
         if self._rows is None or not self._fits(batch):
@@ -178,12 +185,13 @@ class PreparedEntry(ABC):
 
     @property
     def _is_recorded(self) -> bool:
-        """Whether what was prepared holds the history of its keys."""
+        """Whether the precomputed writes include the history of the keys."""
         return self._written.recording and self._written.history_floor < self._index
 
     def is_spoilt(self, batch: Batch) -> bool:
-        """Whether the entry went on to write more than the history has room for. What was prepared cannot be
-        taken back, so the entry has to be applied once more, without it.
+        """Whether the entry overflowed the history after it had adopted the precomputed writes.
+
+        Those writes cannot be undone, so the entry must be applied again without them.
         """
         is_used = batch.prepared_rows is not None
         return is_used and self._is_recorded and batch.history_floor >= self._index
@@ -193,7 +201,7 @@ class PreparedEntry(ABC):
         return free(self._written.overlay)
 
     def close(self) -> None:
-        """Give up what is left. Not while the entry is being applied."""
+        """Discard the precomputation. This must not be called while the entry is being applied."""
         self.steps.close()
         self._snapshot.close()
         if self._rows is not None:
@@ -201,23 +209,25 @@ class PreparedEntry(ABC):
 
 
 class PreparedTree(PreparedEntry):
-    """The deletion of a tree. Of the keys that change meanwhile each is corrected."""
+    """A precomputed tree delete. Keys that change in the meantime are corrected individually."""
 
     __slots__ = ("_changed", "_history_bytes", "_range", "prefix")
 
     def __init__(self, engine: Engine, meta: Meta, command: KvDeleteTree, at: int) -> None:
-        """See ``PreparedEntry``."""
+        """Start to precompute the delete for log index ``at``."""
         super().__init__(engine, meta, command, at)
         self.prefix = command.prefix
         self._range = key_range(KV, command.prefix)
         self._changed: dict[bytes, bytes | None] = {}
-        """Raw keys of the tree that were written since, and what they were at the beginning."""
+        """The raw keys in the tree that were written since the snapshot, with their records in the
+        snapshot.
+        """
         self._history_bytes = 0
-        """Of all deleted keys, also where that is too much to be kept."""
+        """The history size of all deleted keys, even if it is too large to be recorded."""
 
     def _compute(self) -> Steps[Iterable[Write] | None]:
         written = self._written
-        if written.recording:  # nothing could be taken back later
+        if written.recording:  # decide now, because staged rows cannot be undone
             written.read_from(self._snapshot)
             yield from written.make_room(self._index, *self._range)
             written.read_from(self._engine)
@@ -226,17 +236,17 @@ class PreparedTree(PreparedEntry):
         return None if first is None else chain([first], rows)
 
     def _deleting(self) -> Iterator[Write]:
-        """Delete the keys as their rows are taken: all of these together may not fit into memory."""
+        """Yield the writes of the delete lazily, because they may not all fit into memory."""
         written = self._written
         with closing(self._snapshot.scan(*self._range)) as rows:
-            while some := list(islice(rows, _ROWS_AT_ONCE)):
+            while some := list(islice(rows, _ROWS_PER_STEP)):
                 self.keys += finish(delete_rows(written, self._index, some))
                 self._history_bytes += sum(_history_bytes(raw, old) for raw, old in some)
                 done, written.overlay = written.overlay, {}
                 yield from done.items()
 
     def notice(self, overlay: Collection[bytes]) -> bool:
-        """Keep what the keys of the tree were."""
+        """Save the previous record of each key in the tree that is about to change."""
         start, stop = self._range
         changed = self._changed
         for raw in overlay:
@@ -247,7 +257,7 @@ class PreparedTree(PreparedEntry):
     def _correct(self, batch: Batch) -> Steps[int]:
         """Correct the keys that have changed, and return how many were deleted."""
         index = self._index
-        batch.read_from(_Without(self._engine, *self._range))
+        batch.read_from(_EngineWithoutRange(self._engine, *self._range))
         if batch.recording and not self._is_recorded:
             yield from batch.begin_anew(index)
         deleted = self.keys
@@ -265,7 +275,7 @@ class PreparedTree(PreparedEntry):
         return deleted
 
     def _fits(self, batch: Batch) -> bool:
-        """Whether it is certain that the deletion would be recorded now as it was, or would not be."""
+        """Whether the decision to record the delete's history, or not to, is certain to be the same now."""
         if batch.recording != self._before.recording or batch.has_written(*self._range):
             return False
         if not batch.recording:
@@ -286,16 +296,16 @@ class PreparedTree(PreparedEntry):
 
 
 class PreparedCommand(PreparedEntry):
-    """Any other command. It is of no use if anything that it has read has changed."""
+    """Any precomputed command other than a tree delete. It is discarded if a row that it read changes."""
 
     __slots__ = ("_changed", "_read", "_result")
 
     def __init__(self, engine: Engine, meta: Meta, command: Command, at: int) -> None:
-        """See ``PreparedEntry``."""
+        """Start to precompute the command for log index ``at``."""
         super().__init__(engine, meta, command, at)
-        self._read = _Read(self._snapshot, engine)
+        self._read = _TrackedSnapshot(self._snapshot, engine)
         self._changed: set[bytes] = set()
-        """Raw keys that were written since."""
+        """The raw keys that were written since the snapshot."""
         self._result = Result(None, self._index)
 
     def _compute(self) -> Steps[Iterable[Write] | None]:
@@ -308,13 +318,13 @@ class PreparedCommand(PreparedEntry):
         return written.overlay.items() or None
 
     def notice(self, overlay: Collection[bytes]) -> bool:
-        """Keep which rows were written."""
+        """Track the rows that are about to be written."""
         self._changed.update(overlay)
         self._read.changed_tables.update([raw[0] for raw in overlay])
         return len(self._changed) <= WRITTEN_MAX
 
     def _fits(self, batch: Batch) -> bool:
-        """Whether all that was read is the same, and the history has room for it."""
+        """Whether all rows that were read are unchanged, and the history has enough space."""
         written, before = self._written, self._before
         size = batch.history_bytes + written.history_bytes - before.history_bytes
         return (
@@ -326,20 +336,20 @@ class PreparedCommand(PreparedEntry):
         )
 
     def _correct(self, batch: Batch) -> Steps[Result]:
-        """Nothing is left to be done."""
+        """Return the precomputed result, which needs no correction."""
         batch.read_from(self._written)
         yield
         return self._result
 
     def free(self) -> Steps[None]:
-        """Free also what was read, and what listeners were told."""
+        """Free the rows, the notifications and the read set in steps."""
         yield from super().free()
         yield from free(self._written.changes)
         yield from self._read.free()
 
 
-class _Without:
-    """An engine without a range of its rows."""
+class _EngineWithoutRange:
+    """A view of an engine that hides one range of rows."""
 
     __slots__ = ("_engine", "_start", "_stop")
 
@@ -356,8 +366,8 @@ class _Without:
         yield from self._engine.scan(max(start, self._stop), stop)
 
 
-class _Read:
-    """A snapshot that keeps what was read from it."""
+class _TrackedSnapshot:
+    """A snapshot that records its read set."""
 
     __slots__ = ("_engine", "_ranges", "_rows", "_snapshot", "changed_tables")
 
@@ -365,10 +375,12 @@ class _Read:
         self._snapshot = snapshot
         self._engine = engine
         self.changed_tables: set[int] = set()
-        """Others are scanned in the engine itself: that walks over no deleted rows behind the range."""
+        """Unchanged tables are scanned in the engine, which avoids iterating over deleted rows after
+        the range.
+        """
         self._rows: set[bytes] = set()
         self._ranges: defaultdict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
-        """By table."""
+        """The scanned ranges, by table."""
 
     def get(self, raw: bytes) -> bytes | None:
         self._rows.add(raw)
@@ -383,7 +395,7 @@ class _Read:
         return source.scan(start, stop)
 
     def has_any(self, changed: set[bytes]) -> bool:
-        """Whether any of these rows was read, or looked for."""
+        """Whether any of these raw keys was looked up or lies in a scanned range."""
         if not self._rows.isdisjoint(changed):
             return True
         tables = self.changed_tables & self._ranges.keys()
@@ -395,16 +407,16 @@ class _Read:
         )
 
     def free(self) -> Steps[None]:
-        """Forget what was read, in steps."""
+        """Free the read set in steps."""
         yield from free(self._rows)
         for ranges in self._ranges.values():
             yield from free(ranges)
 
 
 def _history_bytes(raw: bytes, old: bytes) -> int:
-    """How much the history of a deleted key takes, see ``Batch.record``."""
+    """Return the history size of a deleted key (see ``Batch.record``)."""
     return change_bytes(change_key(0, raw[1:]), revision_size(old))
 
 
-def _nothing() -> None:
-    """Wait for the worker's other jobs."""
+def _worker_barrier() -> None:
+    """Do nothing. Running this on the worker waits for the worker's earlier jobs."""

@@ -34,14 +34,16 @@ from kvnode.store.view import View
 
 
 class Moment(NamedTuple):
-    """A state of the store, as somebody sees it."""
+    """Identifies a version of the data as one viewer sees it. Cached responses are valid while it is
+    equal.
+    """
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """The last one that was applied, or that changed any of ``rows``."""
+    """The last applied index, or the index of the last change to ``rows``."""
     viewer: str = ""
-    """See ``Store.viewer``."""
+    """See ``ReadableStore.viewer``."""
     rows: str = ""
-    """Which rows it is about; empty: all."""
+    """The group of tables that ``index`` refers to, or empty for all tables."""
 
 
 class ReadableStore:
@@ -102,17 +104,17 @@ class ReadableStore:
 
     @property
     def moment(self) -> Moment:
-        """What every answer made of the store now has in common."""
+        """The current version of the whole store."""
         return Moment(self._meta.data_index, self.viewer)
 
     @property
     def registry_moment(self) -> Moment:
-        """The same for answers made of nothing but nodes, services and checks."""
+        """The current version of the catalog."""
         return Moment(self.registry().newest_index(), self.viewer, "registry")
 
     @property
     def sessions_moment(self) -> Moment:
-        """The same for answers made of nothing but sessions."""
+        """The current version of the sessions."""
         return Moment(self.session_index(), self.viewer, "sessions")
 
     @property
@@ -121,44 +123,41 @@ class ReadableStore:
         return self._meta
 
     def kv_index(self) -> int:
-        """Index of the KV table: of the last change or tombstone; 0 if there never was one.
-
-        Whoever prints it prints at least 1.
-        """
+        """Return the index of the last change to any key, or 0. Responses report at least 1."""
         return self._meta.kv_index
 
     def session_index(self) -> int:
-        """Index of the last session made or ended; as ``kv_index``."""
+        """Return the index at which a session was last created or destroyed, or 0."""
         return self._meta.session_index
 
     def key_index(self, pair: KVPair) -> int:
-        """Index of a read of one key."""
+        """Return the index that a read of this key reports."""
         return max(pair.modify_index, self.restored_index)
 
     # --- reading ---------------------------------------------------------------------------
 
     def count(self) -> int:
-        """Number of keys. Costs nothing."""
+        """Return the number of keys, in constant time."""
         return self._meta.count
 
     def get(self, key: bytes) -> KVPair | None:
         """Return a key, or None."""
-        raw = KV + key  # the hot path has ``find`` inlined
+        raw = KV + key  # ``find`` is inlined on this hot path
         record = self.engine.get(raw)
         return None if record is None else decode_key(raw, record)
 
     def ttl(self, key: bytes) -> tuple[int, int] | None:
-        """Return at which index a key's time began, and how many nanoseconds it has; None: it does not
-        expire, or is not there.
-        """
+        """Return the start index and nanoseconds of a key's TTL, or None if it is missing or has no TTL."""
         return find(self.engine.get, TTLS + key, decode_ttl)
 
     def ttls(self, *, after: bytes = b"", limit: int | None = None) -> list[tuple[bytes, int, int]]:
-        """Return the keys above ``after`` that expire, each with its ``ttl``, in byte order."""
+        """Return the key, start index and nanoseconds of each TTL above the key ``after``, in byte
+        order.
+        """
         return [(raw[1:], *decode_ttl(raw, row)) for raw, row in self._rows(TTLS, after, limit)]
 
     def session(self, session_id: str) -> Session | None:
-        """Return a session, or None, whatever the id looks like."""
+        """Return a session, or None. The ID may be any string."""
         raw = SESSIONS + session_id.encode("utf-8", "surrogateescape")
         return find(self.engine.get, raw, decode_session)
 
@@ -168,35 +167,35 @@ class ReadableStore:
         return [decode_session(raw, record) for raw, record in rows]
 
     def _rows(self, table: bytes, after: bytes, limit: int | None) -> list[tuple[bytes, bytes]]:
-        """Return the rows of a table above a key; empty: from the first."""
+        """Return the rows of a table above the key ``after``, or from the start if it is empty."""
         start, stop = key_range(table, b"")
         with closing(self.engine.scan(start + after + b"\0" if after else start, stop)) as rows:
             return list(islice(rows, limit))
 
     def lock_delay(self, key: bytes) -> tuple[int, int] | None:
-        """Return at which index a key's lock-delay began and how many nanoseconds it lasts, or None.
+        """Return the start index and nanoseconds of a key's lock-delay, or None.
 
-        Whether it is over is for whoever has a clock to say.
+        The store has no clock, so the caller must decide whether the delay has elapsed.
         """
         return find(self.engine.get, DELAYS + key, decode_delay)
 
     def idempotency_key_count(self) -> int:
-        """Number of idempotency keys that are remembered."""
+        """Return the number of stored idempotency keys."""
         return idempotency.decode_count(self.engine.get(IDEMPOTENCY_COUNT))[0]
 
     def registry(self) -> Registry:
-        """Return the reads of nodes, services and checks at this moment."""
+        """Return a reader for the catalog."""
         return Registry(self.engine)
 
     def evaluate(self, command: Txn) -> TxnOutcome:
-        """Run a transaction on the state of this moment and keep nothing of it."""
+        """Evaluate a transaction on the current state, and discard its writes."""
         batch = Batch(self.engine, self._meta)
         return finish(txn_apply.evaluate(batch, self._meta.data_index + 1, command))
 
     # --- history ---------------------------------------------------------------------------
 
     def history_floor(self) -> int:
-        """Index above which every change is known; without recording the applied index."""
+        """Return the index above which every change is recorded (see ``history.floor``)."""
         return history.floor(self._meta)
 
     def changes(
@@ -207,7 +206,7 @@ class ReadableStore:
         rows_max: int = 1000,
         bytes_max: int = 512 * 1024,
     ) -> history.Changes:
-        """Return the changes under a prefix behind a point, in order, see ``history.changes``."""
+        """Return the changes under a prefix after ``since``, in order (see ``history.changes``)."""
         return history.changes(self.engine, self._meta, since, prefix, rows_max, bytes_max)
 
     def history(self, key: bytes, *, limit: int, bytes_max: int) -> history.Revisions:
@@ -221,7 +220,7 @@ class ReadableStore:
     # --- cluster settings ------------------------------------------------------------------
 
     def autopilot(self) -> cluster.AutopilotConfiguration | None:
-        """Return how the leader looks after the members; None when nobody ever set it."""
+        """Return the autopilot configuration, or None if it was never set."""
         return cluster.read_autopilot(self.engine)
 
     def level(self) -> int:

@@ -1,4 +1,4 @@
-"""What applying a command gives. Equal on every node, and sent between them."""
+"""The results of commands. They are identical on every node and are sent between nodes."""
 
 from __future__ import annotations
 
@@ -11,29 +11,31 @@ from kvnode.store.encoding.records import KVPair
 
 
 class RefusalReason(IntEnum):
-    """Why a command was refused by the state of the data; the numbers are on disk and travel."""
+    """Why the state of the data made a command fail. The numbers are stored on disk and sent to peers."""
 
     NOT_A_NUMBER = 1
     OVERFLOW = 2
     NO_SOURCE = 3
     TARGET_EXISTS = 4
-    """``Refused.key``: which."""
+    """``Refused.key`` is the existing key."""
     SOURCE_LOCKED = 5
-    """``Refused.key``: which."""
+    """``Refused.key`` is the locked key."""
     TOO_MUCH = 6
-    """More than ``KvCopy.keys_max`` or ``KvCopy.bytes_max``."""
+    """The copy exceeds ``KvCopy.keys_max`` or ``KvCopy.bytes_max``."""
     KEY_LENGTH = 7
-    """A key would become empty or longer than ``KvCopy.key_bytes_max``. ``Refused.key``: of the source."""
+    """A target key would be empty or longer than ``KvCopy.key_bytes_max``. ``Refused.key`` is its
+    source.
+    """
     OTHER_REQUEST = 8
-    """The idempotency key was used for another request; ``Refused.number``: at which index."""
+    """The idempotency key was used for a different request, at index ``Refused.number``."""
     NOT_KEPT = 9
-    """The write was executed, but its result was too large to keep; ``Refused.number``: its index."""
+    """The write was executed at index ``Refused.number``, but its result was too large to store."""
     REGISTRY = 10
-    """Something is not registered, or unhealthy; ``Refused.key``: the text that says what."""
+    """A catalog record is missing, unhealthy or in conflict. ``Refused.key`` is the error message."""
 
 
 class Refused(NamedTuple):
-    """A result: nothing was changed, and why."""
+    """The result of a command that was rejected and changed nothing."""
 
     reason: int
     number: int = 0
@@ -41,13 +43,13 @@ class Refused(NamedTuple):
 
 
 class TxnErrorReason(IntEnum):
-    """Why an operation of a transaction failed; the numbers travel between nodes."""
+    """Why an operation of a transaction failed. The numbers are sent to peers."""
 
     UNKNOWN_VERB = 1
     STALE_SET = 2
     STALE_DELETE = 3
     MISSING_SESSION = 4
-    """The operation names none."""
+    """The operation does not specify a session."""
     INVALID_SESSION = 5
     """There is no such session."""
     LOCK_HELD = 6
@@ -60,7 +62,7 @@ class TxnErrorReason(IntEnum):
     OTHER_SESSION = 12
     """``TxnError.detail``: the key's session."""
     TOO_LARGE = 13
-    """The gets return more than ``Txn.read_bytes_max``."""
+    """The reads return more than ``Txn.read_bytes_max`` bytes."""
     REGISTRY = 14
     """``TxnError.detail``: why a node, service or check cannot be registered."""
 
@@ -70,7 +72,7 @@ class TxnError(NamedTuple):
     """One failed operation."""
 
     op: int
-    """Its position, from 0."""
+    """The operation's zero-based position."""
     reason: int
     detail: int | str = 0
 
@@ -80,21 +82,23 @@ class TxnRecord(NamedTuple):
     """A node, service or check that an operation returned."""
 
     position: int
-    """So many pairs were returned before it."""
+    """The number of pairs that were returned before this record."""
     record: AnyRecord
 
 
 @since(records=1)
 class TxnOutcome(NamedTuple):
-    """What a transaction gave: it took effect exactly if there are no errors."""
+    """The result of a transaction. It took effect if and only if there are no errors."""
 
     pairs: tuple[KVPair, ...]
-    """What the operations returned, in their order; those that only write return no values."""
+    """The returned keys, in the order of the operations. Writes return their key without the value."""
     errors: tuple[TxnError, ...]
     records: tuple[TxnRecord, ...] = ()
 
     def as_plain(self) -> tuple[Any, ...]:
-        """Return it in the form in which it is written; version 0.1.0 knows no records."""
+        """Return the tuple to serialize. Empty ``records`` are omitted, because version 0.1.0 lacks the
+        field.
+        """
         return as_written(self) if self.records else self[:2]
 
 
@@ -102,12 +106,13 @@ Value = bool | int | str | TxnOutcome | Refused | None
 
 
 class Result(NamedTuple):
-    """What applying a command gave. Equal on every node."""
+    """The result of applying a command. It is identical on every node."""
 
     value: Value
-    """The command's answer, see each command."""
+    """The return value, which each command documents."""
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """The data index at which it was applied, see ``Store.data_index``."""
+    """The data index at which the command was applied (see ``Store.data_index``)."""
     modify_index: int = 0
-    """Of a command that wrote one key: its ModifyIndex afterwards; lower than ``index`` when the write was
-    identical and changed nothing. 0 of all others."""
+    """For a command that writes one key, the key's resulting ModifyIndex; otherwise 0. It is lower than
+    ``index`` if the write was identical and changed nothing.
+    """

@@ -1,11 +1,12 @@
-"""The store's whole content as a stream of chunks, and back (RC-36).
+"""Serializes the whole store as a stream of chunks, and loads such a stream (RC-36).
 
-A chunk is a header and rows: ``magic, kind, number of rows, CRC-32 of the rest``, then for each row
-``length of key, length of value, key, value``; all numbers little-endian. The rows are the engine's
-own, in byte order. The last chunk is of another kind and has one row: the meta record, with the total
-of rows as its key, so that a stream that broke off cannot be taken for a complete one. Nothing in
-here is trusted on the way in: every chunk, every mark, the order, the number of keys and the digest
-are checked before the meta record is written, and without that record an engine is not a store.
+A chunk starts with ``magic, kind, number of rows, CRC-32 of the rest``. Each row follows as ``length of
+key, length of value, key, value``. Numbers are little-endian, and rows are the engine's rows in byte
+order. The last chunk has its own kind and a single row: the meta record, keyed by the total number of
+rows. A truncated stream is therefore always detected.
+
+Loading verifies every chunk and mark, the order, the row counts and the digest before it writes the
+meta record. An engine without that record cannot be opened as a store.
 """
 
 from __future__ import annotations
@@ -61,11 +62,12 @@ from kvnode.store.encoding.records import (
 from kvnode.store.engine import Engine, EngineSnapshot, Write
 
 CHUNK_BYTES: Final = 256 * 1024
-"""A chunk is closed once its rows have reached this size; a row that is larger has one for itself, so that
-whatever came in one entry also fits the frame of a chunk."""
+"""A chunk ends once its rows reach this size. A larger row gets its own chunk, so that any row that fit
+into a log entry also fits into a transport frame.
+"""
 
 LOAD_ROWS_MAX: Final = 200
-"""Rows in one engine batch while loading: larger batches hold the interpreter for too long."""
+"""Rows per engine batch while loading. Larger batches hold the GIL for too long."""
 
 LOAD_BYTES_MAX: Final = 1024 * 1024
 
@@ -80,21 +82,21 @@ Row = tuple[bytes, bytes]
 
 
 class Dump(Iterator[bytes]):
-    """The chunks of one engine snapshot, read as they are asked for, in any one thread.
+    """An iterator over the chunks of an engine snapshot. It may be used in any one thread.
 
-    Must be closed, also when it was read to its end. A chunk takes a few milliseconds.
+    It must be closed, even after it is exhausted. Reading a chunk takes a few milliseconds.
 
     Attributes:
-        meta: The counters at the moment of the snapshot, the applied index among them.
+        meta: The snapshot's meta record, which includes the applied index.
     """
 
     __slots__ = ("_chunks", "_snapshot", "meta")
 
     def __init__(self, snapshot: EngineSnapshot) -> None:
-        """Take over ``snapshot``: it is closed by ``close``.
+        """Take ownership of ``snapshot``.
 
         Raises:
-            CorruptLog: It holds no state.
+            CorruptLog: The meta record is corrupt.
         """
         self._snapshot = snapshot
         try:
@@ -110,7 +112,9 @@ class Dump(Iterator[bytes]):
         return next(self._chunks)
 
     def close(self) -> None:
-        """Release the snapshot. Idempotent. Never while another thread is inside ``next``."""
+        """Release the snapshot. Idempotent, but it must not be called while another thread is in
+        ``next``.
+        """
         self._chunks.close()
         self._snapshot.close()
 
@@ -135,7 +139,7 @@ def _chunks(snapshot: EngineSnapshot, meta: list[Row]) -> Generator[bytes, None,
 
 
 def encode_rows(rows: Collection[Row], kind: int = _ROWS) -> bytes:
-    """Put rows into a chunk of their own; ``read_chunk`` takes it apart."""
+    """Encode rows as one chunk, the inverse of ``read_chunk``."""
     parts: list[bytes] = []
     for key, value in rows:
         parts += (_ROW.pack(len(key), len(value)), key, value)
@@ -144,50 +148,49 @@ def encode_rows(rows: Collection[Row], kind: int = _ROWS) -> bytes:
 
 
 def read_chunk(chunk: bytes) -> tuple[bool, list[Row]]:
-    """Take a chunk apart; return whether it is the last one, and its rows.
+    """Decode a chunk. Return whether it is the last one, and its rows.
 
     Raises:
-        CorruptLog: It is not what ``Dump`` made.
+        CorruptLog: The chunk is corrupt.
     """
     if len(chunk) < _HEADER.size:
         raise CorruptLog("a snapshot chunk is shorter than its header")
     magic, kind, count, crc = _HEADER.unpack_from(chunk)
     if magic != _MAGIC or kind not in (_ROWS, _END):
-        raise CorruptLog("a snapshot chunk has an unknown form")
+        raise CorruptLog("a snapshot chunk has an unknown format")
     if crc32(memoryview(chunk)[_HEADER.size :]) != crc:
         raise CorruptLog("a snapshot chunk does not match its checksum")
     rows: list[Row] = []
     at, end = _HEADER.size, len(chunk)
     for _ in range(count):
         if at + 8 > end:
-            raise CorruptLog("a snapshot chunk is shorter than it says")
+            raise CorruptLog("a snapshot chunk is truncated")
         key_size, value_size = _ROW.unpack_from(chunk, at)
         at += 8
         rows.append((chunk[at : at + key_size], chunk[at + key_size : at + key_size + value_size]))
         at += key_size + value_size
     if at != end:
-        raise CorruptLog("a snapshot chunk is not as long as it says")
+        raise CorruptLog("a snapshot chunk has the wrong length")
     return kind == _END, rows
 
 
 class Batches:
-    """Writes to an engine that nobody reads yet, in small batches."""
+    """Fills an engine that has no readers yet, in small write batches."""
 
     def __init__(self, engine: Engine) -> None:
-        """Start with none."""
         self._engine = engine
         self._batch: list[Write] = []
         self._batch_bytes = 0
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Write a row, with others later on."""
+        """Buffer a row, and write the buffer when it is full."""
         self._batch.append((key, value))
         self._batch_bytes += len(key) + len(value)
         if len(self._batch) >= LOAD_ROWS_MAX or self._batch_bytes >= LOAD_BYTES_MAX:
             self._write()
 
     def finish(self, meta: Meta) -> None:
-        """Write the meta record, and with it everything that is left."""
+        """Write the remaining rows together with the meta record."""
         self._batch.append((META_KEY, encode_meta(meta)))
         self._write()
 
@@ -198,7 +201,7 @@ class Batches:
 
 
 class _Loader:
-    """Checks rows and writes them."""
+    """Verifies the rows of a snapshot and writes them to an engine."""
 
     def __init__(self, engine: Engine) -> None:
         self.batches = Batches(engine)
@@ -221,7 +224,7 @@ class _Loader:
         if table in MARKED:
             mark = value[:MARK_BYTES]
             if mark_of(key, value[MARK_BYTES:]) != mark:
-                raise CorruptLog(f"the snapshot's row {key[:40]!r} does not match its mark")
+                raise CorruptLog(f"the snapshot's row {key[:40]!r} does not match its hash")
             self._digest += int.from_bytes(mark, "big")
             if table == KV:
                 self._locked += value[KEY_SESSION_SIZE_AT] > 0
@@ -237,7 +240,7 @@ class _Loader:
             self._revision_bytes += len(value)
             name, record = decode_revision_key(key)[0], decode_revision(key, value)[1]
             if record and mark_of(KV + name, record[MARK_BYTES:]) != record[:MARK_BYTES]:
-                raise CorruptLog(f"the old record of {name[:40]!r} does not match its mark")
+                raise CorruptLog(f"the old record of {name[:40]!r} does not match its hash")
         self._tables[table] += 1
         self.batches.put(key, value)
 
@@ -261,39 +264,38 @@ class _Loader:
             ("bound sessions", self._bound, tables[BOUND]),
         ):
             if expected != found:
-                raise CorruptLog(f"the snapshot should hold {expected} {name} and holds {found}")
+                raise CorruptLog(f"the snapshot should hold {expected} {name} but holds {found}")
         if self._oldest <= meta.history_base:
-            raise CorruptLog("the snapshot's history begins before it says")
+            raise CorruptLog("the snapshot's history begins before its recorded start")
         if self._changed != meta.history_bytes or self._revision_bytes:
-            raise CorruptLog("the snapshot's history is not as long as it says")
+            raise CorruptLog("the snapshot's history has the wrong length")
         if self._digest & DIGEST_MASK != meta.digest:
             raise CorruptLog("the snapshot's rows do not add up to its digest")
 
 
 def check_empty(engine: Engine) -> None:
-    """Make sure that an engine may be filled.
+    """Check that an engine is empty before it is filled.
 
     Raises:
-        InvariantBroken: It holds something.
+        InvariantBroken: The engine contains rows.
     """
     with closing(engine.scan(b"", None)) as found:
         if next(found, None) is not None:
-            raise InvariantBroken("a snapshot is loaded into an empty engine only")
+            raise InvariantBroken("a snapshot can only be loaded into an empty engine")
 
 
 def load(engine: Engine, chunks: Iterable[bytes]) -> Meta:
-    """Fill an empty engine with a dumped snapshot; runs in a worker thread, in small batches.
+    """Load a snapshot into an empty engine, in small batches. This runs in a worker thread.
 
-    The meta record is written in the last batch, after everything has been checked. The caller
-    flushes the engine before it makes it current. After an error the engine holds rows without a
-    meta record and is to be thrown away.
+    The meta record is written last, after everything has been verified. The caller must flush the
+    engine before making it current. After an error the engine has no meta record and must be discarded.
 
     Returns:
-        The counters of the loaded state, its applied index among them.
+        The meta record of the loaded state.
 
     Raises:
-        CorruptLog: A chunk, a row, the order, a number or the digest is wrong, or the end is missing.
-        DiskFailed: The engine refused.
+        CorruptLog: The snapshot is corrupt or truncated.
+        DiskFailed: The engine failed to write.
         InvariantBroken: The engine is not empty.
     """
     check_empty(engine)
@@ -301,17 +303,17 @@ def load(engine: Engine, chunks: Iterable[bytes]) -> Meta:
     meta: Meta | None = None
     for chunk in chunks:
         if meta is not None:
-            raise CorruptLog("the snapshot goes on behind its end")
+            raise CorruptLog("the snapshot has data after its last chunk")
         last, rows = read_chunk(chunk)
         if not last:
             for key, value in rows:
                 loader.add(key, value)
             continue
         if len(rows) != 1 or len(rows[0][0]) != _TOTAL.size:
-            raise CorruptLog("the snapshot's last chunk has an unknown form")
+            raise CorruptLog("the snapshot's last chunk has an unknown format")
         meta = decode_meta(rows[0][1])
         loader.verify(_TOTAL.unpack(rows[0][0])[0], meta)
     if meta is None:
-        raise CorruptLog("the snapshot breaks off: its end is missing")
+        raise CorruptLog("the snapshot is truncated: its last chunk is missing")
     loader.batches.finish(meta)
     return meta

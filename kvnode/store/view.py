@@ -1,8 +1,8 @@
-"""One moment of the store, read a row at a time, so that a long read never holds up who is in a hurry.
+"""A point-in-time view of the store, for long reads that must not block the event loop.
 
-A list of a hundred thousand keys takes a second to read and encode; done in one go, it would cost a
-leader its leadership (RC-11, RC-69). A ``View`` stands still while the store goes on: its reader takes a few
-rows, lets others run, and takes a few more.
+Reading and encoding 100,000 keys takes a second, and a stall that long would cost a leader its
+leadership (RC-11, RC-69). A ``View`` is unaffected by later writes, so its reader can yield to the
+event loop every few rows.
 """
 
 from __future__ import annotations
@@ -39,16 +39,16 @@ Visitor = Callable[[bytes, bytes], None]
 
 
 class View:
-    """A consistent, read-only view. Must be closed; one walk at a time.
+    """A consistent, read-only view. It must be closed, and supports one scan at a time.
 
     Attributes:
-        meta: The store's counters and indexes at this moment.
+        meta: The store's counters and indexes when the view was opened.
     """
 
     __slots__ = ("_restored_index", "_snapshot", "meta")
 
     def __init__(self, snapshot: EngineSnapshot, meta: Meta, restored_index: int = 0) -> None:
-        """Take over a snapshot of the engine whose counters are ``meta``."""
+        """Take ownership of an engine snapshot whose meta record is ``meta``."""
         self._snapshot = snapshot
         self._restored_index = restored_index
         self.meta = meta
@@ -57,8 +57,8 @@ class View:
         """Visit every key under a prefix, one row per step, and return the index of that read.
 
         Raises:
-            CorruptLog: A record is not readable.
-            InvariantBroken: The view was closed, by its owner or with its engine.
+            CorruptLog: A record is corrupt.
+            InvariantBroken: The view or its engine was closed.
         """
         highest = 0
         for raw, record in self._snapshot.scan(*key_range(KV, prefix)):
@@ -75,30 +75,33 @@ class View:
         return self._snapshot.get(raw)
 
     def registry(self) -> Registry:
-        """Return the reads of nodes, services and checks at this moment."""
+        """Return the catalog as this view sees it."""
         return Registry(self._snapshot, self.each_row)
 
     def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
-        """Run a transaction on this moment, in steps, and keep nothing of it."""
+        """Evaluate a transaction on this view in steps, and discard its writes."""
         return evaluate(Batch(self, self.meta), self.meta.data_index + 1, command)
 
     def page(self, prefix: bytes, separator: bytes, page: Page) -> PageWalk:
-        """Walk over one page of the names under a prefix, see ``paging``; its index is ``meta.kv_index``."""
+        """Return a scan of one page of the names under a prefix. Its index is ``meta.kv_index``."""
         return PageWalk(self._snapshot, prefix, separator, page)
 
     def each_row(self, start: bytes, stop: bytes) -> Iterator[Row | None]:
-        """Yield raw keys and records with ``start <= key < stop``, and None for each that is hidden. Between
-        two of them others may run, and other rows may be read.
+        """Yield the rows in ``[start, stop)``, or None for each hidden row.
+
+        Between two rows, the caller may yield to the event loop and read other rows.
         """
         return in_parts(self._snapshot.scan, start, stop)
 
     def each_session(self) -> Iterator[Session | None]:
-        """Yield the sessions in the order of their ids, as ``each_row``."""
+        """Yield the sessions in ID order, or None for each hidden one."""
         for row in self.each_row(*key_range(SESSIONS, b"")):
             yield None if row is None else decode_session(*row)
 
     def each_lock(self) -> Iterator[tuple[str, bytes] | None]:
-        """Yield the locks that are held, by session: its id, and the key; as ``each_row``."""
+        """Yield the session ID and key of each held lock, ordered by session, or None for each hidden
+        one.
+        """
         id_end = len(HELD) + SESSION_ID_CHARACTERS
         for row in self.each_row(*key_range(HELD, b"")):
             yield None if row is None else (row[0][1:id_end].decode("ascii"), row[0][id_end:])
@@ -123,15 +126,17 @@ def prefix_index(
     prefix: bytes,
     highest: int,
 ) -> Steps[int]:
-    """Find the index of a read of everything under a prefix, a row per step.
+    """Compute the index of a prefix read, one row per step.
 
-    It is the highest ModifyIndex under the prefix, ``highest``, or that of the last tombstone there; where
-    nothing is or was there, and for the empty prefix, that of the whole table (0: never written).
+    The index is the maximum of ``highest``, which is the highest ModifyIndex under the prefix, and the
+    tombstones under the prefix. If there are neither keys nor tombstones, or the prefix is empty, it is
+    the index of the KV table.
 
-    One addition to Consul's rule: where something is or was there, the tombstone of a deleted tree *around*
-    the prefix counts too. Consul forgets it: after a key under ``a/b/`` was deleted at 50, another set at 55
-    and ``a/`` deleted at 60, its index of ``a/b/`` falls back to 50, and a waiter at 55 is never told. Here
-    it is 60, since an index seen by a client does not fall (RC-40, RC-64).
+    Unlike in Consul, the tombstone of an *enclosing* tree also counts if the prefix has keys or
+    tombstones. Suppose that a key under ``a/b/`` is deleted at index 50, another is set at 55, and
+    ``a/`` is deleted at 60. Consul's index of ``a/b/`` falls back to 50, so a query that blocks at 55
+    never wakes. Here the index is 60, because an index that a client has seen must not decrease (RC-40,
+    RC-64).
     """
     if prefix:
         for table in (TOMBSTONES, TREE_TOMBSTONES):

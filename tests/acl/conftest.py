@@ -1,4 +1,4 @@
-"""A node with access rules, and tokens that may do this or that."""
+"""Fixtures for a node with ACLs enabled."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 
 
 class Ruled:
-    """Sends requests with tokens."""
+    """An HTTP client for a node with ACLs. It uses the management token by default."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -29,7 +29,7 @@ class Ruled:
         return json.loads(answer.body)
 
     async def token(self, rules: str) -> dict:
-        """Make a token with these rules."""
+        """Create a token with these rules."""
         self.count += 1
         policy = await self.make("policy", Name=f"p{self.count}", Rules=rules)
         return await self.make("token", Policies=[{"ID": policy["ID"]}])

@@ -1,4 +1,4 @@
-"""Random policies, tokens and requests, sent to a real Consul with access rules and to kvnode."""
+"""Differential test: random policies, tokens and requests are sent to a real Consul and to kvnode."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def consul_settings():
 
 
 def policy(rng: random.Random) -> str:
-    """Make up rules."""
+    """Generate a random policy."""
     rules = {}
     for _ in range(rng.randrange(1, 7)):
         resource = rng.choice(["key", "key", "key", "node", "service", "session", "event", "agent"])
@@ -45,7 +45,7 @@ def policy(rng: random.Random) -> str:
 
 
 def request(rng: random.Random) -> tuple[str, str, bytes]:
-    """Make up a request."""
+    """Generate a random request."""
     key, kind = rng.choice(KEYS), rng.randrange(17)
     value = rng.choice([b"1", b"2", b""])
     match kind:
@@ -91,8 +91,8 @@ def request(rng: random.Random) -> tuple[str, str, bytes]:
             )
 
 
-def told(path: str, answer) -> object:
-    """Return what must agree: the status, and which things are shown."""
+def comparable(path: str, answer) -> object:
+    """Return the parts of a response that must agree: the status and the visible items."""
     text = answer.body.decode("utf-8", "replace")
     if answer.status == 403:
         return 403, text.partition(":")[0]
@@ -108,11 +108,11 @@ def told(path: str, answer) -> object:
     ]
 
 
-async def test_random_tokens_may_do_the_same(consul, start):
+async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, start):
     node = await start(
         acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
     )
-    for _ in range(200):  # until Consul knows the token of its settings
+    for _ in range(200):  # wait until Consul has created its configured token
         shown = {"X-Consul-Token": MANAGEMENT}
         if (await consul("GET", "/v1/acl/tokens", headers=shown)).status == 200:
             break
@@ -142,7 +142,7 @@ async def test_random_tokens_may_do_the_same(consul, start):
             answers = []
             for wire, secret in zip(sides, secrets, strict=True):
                 shown = {"X-Consul-Token": MANAGEMENT if by_manager else secret}
-                answers.append(told(path, await wire(method, path, body, headers=shown)))
+                answers.append(comparable(path, await wire(method, path, body, headers=shown)))
             compared += 1
             refused += isinstance(answers[0], tuple) and answers[0][0] == 403
             if answers[0] != answers[1]:

@@ -1,4 +1,4 @@
-"""Tokens and policies in archives between a real Consul with access rules and kvnode, there and back."""
+"""Tokens and policies survive a snapshot from a real Consul to kvnode, and back."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def consul_settings() -> dict[str, Any]:
 
 @pytest.fixture
 async def theirs(consul: Wire) -> AsyncIterator[Wire]:
-    """Consul, once its leader has left what it calls legacy mode: before that it has no policies."""
+    """A Consul whose leader has left the legacy ACL mode, in which it has no policies."""
     async with asyncio.timeout(30):
         while (await consul("GET", "/v1/acl/policies", headers=SHOWN)).status != 200:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
@@ -43,8 +43,8 @@ def names(rows: list[dict[str, Any]]) -> set[str]:
     return {next(row[name] for name in IDS if name in row) for row in rows}
 
 
-async def test_rules_move_from_consul_and_back(theirs: Wire, start: Start) -> None:
-    """From Consul with their secrets; to Consul each token gets a new one."""
+async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> None:
+    """Secrets are preserved on import. On export, each token gets a new secret."""
 
     async def ask(method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT) -> Answer:
         return await theirs(method, path, body, headers={"X-Consul-Token": secret})
@@ -77,7 +77,7 @@ async def test_rules_move_from_consul_and_back(theirs: Wire, start: Start) -> No
 
     back = (await ours.ask("GET", "/v1/snapshot")).body
     assert (await ask("PUT", "/v1/snapshot", back)).status == 200
-    async with asyncio.timeout(30):  # Consul makes its own token again once its leader has looked
+    async with asyncio.timeout(30):  # Consul's leader recreates its configured token after a delay
         while (moved := await ask("GET", f"/v1/acl/token/{token['AccessorID']}")).status != 200:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
     assert moved.json["ExpirationTime"][:19] == token["ExpirationTime"][:19]

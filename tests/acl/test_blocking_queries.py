@@ -1,4 +1,4 @@
-"""Queries and feeds that wait while their token loses its rights, or while only hidden keys change."""
+"""Blocking queries and feeds whose token loses permissions, or that see only hidden keys change."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 WATCHES = ["/v1/kv/a/x?index={}", "/v1/kv/a/?recurse&index={}", "/v1/kv/a/?keys&index={}"]
 
 
-async def waiting(ruled, path, secret):
-    """Begin a blocking query on a connection of its own."""
+async def start_blocking_query(ruled, path, secret):
+    """Start a blocking query on its own connection."""
     reader, writer = await ruled.node.connect()
     head = f"GET {path} HTTP/1.1\r\nHost: x\r\nX-Consul-Token: {secret}\r\n\r\n"
     writer.write(head.encode())
@@ -19,39 +19,39 @@ async def waiting(ruled, path, secret):
     return reader
 
 
-async def answered(reader) -> str:
+async def read_response(reader) -> str:
     async with asyncio.timeout(5):
         return (await reader.readuntil(b"\r\n")).decode()
 
 
 @pytest.mark.parametrize("path", WATCHES)
-async def test_a_query_whose_token_is_deleted_meanwhile_is_refused(ruled, path):
+async def test_blocking_query_is_denied_when_its_token_is_deleted(ruled, path):
     index = (await ruled.ask("PUT", "/v1/kv/a/x", b"1")).headers["x-kvnode-index"]
     token = await ruled.token('key_prefix "a/" { policy = "read" }')
-    reader = await waiting(ruled, path.format(index), token["SecretID"])
+    reader = await start_blocking_query(ruled, path.format(index), token["SecretID"])
     await ruled.ask("DELETE", f"/v1/acl/token/{token['AccessorID']}")
     await ruled.ask("PUT", "/v1/kv/a/x", b"2")
-    assert "403" in await answered(reader)
+    assert "403" in await read_response(reader)
 
 
 @pytest.mark.parametrize("path", WATCHES[1:])
-async def test_changes_of_hidden_keys_wake_nobody(ruled, path):
+async def test_changes_of_hidden_keys_do_not_wake_a_query(ruled, path):
     await ruled.ask("PUT", "/v1/kv/a/hidden", b"1")
     index = (await ruled.ask("PUT", "/v1/kv/a/x", b"1")).headers["x-kvnode-index"]
     rules = 'key_prefix "a/" { policy = "read" } key "a/hidden" { policy = "deny" }'
     secret = (await ruled.token(rules))["SecretID"]
-    reader = await waiting(ruled, path.format(index), secret)
+    reader = await start_blocking_query(ruled, path.format(index), secret)
     for _ in range(3):
         await ruled.ask("PUT", "/v1/kv/a/hidden", b"2")
         await ruled.ask("DELETE", "/v1/kv/a/hidden")
-    task = asyncio.create_task(answered(reader))
+    task = asyncio.create_task(read_response(reader))
     await asyncio.sleep(0.1)
     assert not task.done()
     await ruled.ask("PUT", "/v1/kv/a/y", b"1")
     assert "200" in await task
 
 
-async def test_a_hidden_prefix_is_not_waited_for_by_its_changes(ruled):
+async def test_hidden_prefix_looks_like_an_unknown_one(ruled):
     secret = (await ruled.token('key_prefix "a/" { policy = "read" }'))["SecretID"]
     await ruled.ask("PUT", "/v1/kv/b/x", b"1")
     first = await ruled.ask("GET", "/v1/kv/b/?keys", secret=secret)
@@ -60,9 +60,9 @@ async def test_a_hidden_prefix_is_not_waited_for_by_its_changes(ruled):
     assert (unknown.status, unknown.body, unknown.index) == (404, b"", first.index)
 
 
-async def test_a_feed_shows_what_may_be_seen_and_ends_with_its_token(ruled):
+async def test_feed_shows_only_visible_keys_and_ends_when_its_token_is_deleted(ruled):
     token = await ruled.token('key_prefix "a/" { policy = "read" }')
-    reader = await waiting(ruled, "/v1/watch/", token["SecretID"])
+    reader = await start_blocking_query(ruled, "/v1/watch/", token["SecretID"])
     for key in ("b/x", "a/x"):
         await ruled.ask("PUT", f"/v1/kv/{key}", b"1")
     async with asyncio.timeout(5):
@@ -74,8 +74,8 @@ async def test_a_feed_shows_what_may_be_seen_and_ends_with_its_token(ruled):
     assert b'"Value":"Mg=="' not in rest
 
 
-async def test_a_list_of_services_changes_with_the_rules_alone(ruled):
-    """The answer is kept for whoever asks the same, but not longer than the rules it was made by."""
+async def test_acl_change_invalidates_a_cached_service_list(ruled):
+    """Responses are cached, but only until the ACLs change."""
     service = {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "web"}}
     await ruled.ask("PUT", "/v1/catalog/register", json.dumps(service).encode())
     rules = 'node_prefix "" { policy = "read" } service "web" { policy = "%s" }'

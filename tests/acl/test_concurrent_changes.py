@@ -1,4 +1,4 @@
-"""Rules that change while a request is under way, and nodes that hear of it late."""
+"""ACLs that change during a request, and nodes that learn of a change late."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MANAGES = 'acl = "write"\noperator = "write"'
 
 
 def before(ruled: Ruled, monkeypatch: pytest.MonkeyPatch, name: str, change: Command) -> list[int]:
-    """Let others make a change before this node's next read or write is done."""
+    """Apply a concurrent change just before this node's next read or write."""
     replica, done = ruled.node.replica, []
     ask: Callable[..., None] = getattr(replica, name)
 
@@ -49,10 +49,10 @@ def without_policy(token: dict[str, Any]) -> AclWrite:
         ("POST /v1/operator/raft/transfer-leader", "read"),
     ],
 )
-async def test_a_right_that_is_lost_meanwhile_is_not_used(
+async def test_permission_that_is_revoked_during_a_request_is_not_used(
     ruled: Ruled, monkeypatch: pytest.MonkeyPatch, asked: str, name: str
 ) -> None:
-    """Whoever managed tokens could else make another one for the time after."""
+    """Otherwise a token that is being revoked could create its own replacement."""
     method, _, path = asked.partition(" ")
     token = await ruled.token(MANAGES)
     changed = before(ruled, monkeypatch, name, without_policy(token))
@@ -63,10 +63,10 @@ async def test_a_right_that_is_lost_meanwhile_is_not_used(
     assert len((await ruled.ask("GET", "/v1/acl/tokens")).json) == 3, "two are built in"
 
 
-async def test_a_transaction_is_answered_though_its_token_is_gone(
+async def test_transaction_returns_its_result_although_its_token_was_deleted(
     ruled: Ruled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It took effect before that."""
+    """The transaction took effect before the deletion."""
     token = await ruled.token('key_prefix "a/" { policy = "write" }')
     replica = ruled.node.replica
     apply = replica._apply
@@ -103,7 +103,7 @@ async def test_a_session_that_this_node_does_not_know_yet_is_protected(
     assert ruled.node.replica.store.session(made["ID"]) is not None
 
 
-async def test_many_keys_of_a_transaction_are_not_judged_one_by_one(ruled, monkeypatch):
+async def test_transaction_with_many_keys_is_filtered_by_ranges(ruled, monkeypatch):
     rules = """
         key_prefix "t/" { policy = "write" }
         key_prefix "t/01" { policy = "deny" }

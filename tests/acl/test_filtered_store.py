@@ -1,4 +1,4 @@
-"""What may be seen of many keys is found without asking for each, and is the same."""
+"""Filtering by key ranges gives the same result as checking each key, and is cheaper."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def a_token(rng: random.Random) -> Authorizer:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_ranges_hold_what_may_be_read(seed: int) -> None:
+def test_ranges_contain_exactly_the_readable_keys(seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(100):
         authorizer = a_token(rng)
@@ -49,7 +49,7 @@ def test_ranges_hold_what_may_be_read(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_scan_leaves_out_what_is_hidden(seed: int) -> None:
+def test_scan_omits_hidden_keys(seed: int) -> None:
     rng = random.Random(seed)
     store = Store(MemoryEngine())
     names = sorted({a_name(rng) for _ in range(300)} - {b""})
@@ -85,8 +85,8 @@ class CountingEngine(MemoryEngine):
             yield row
 
 
-def test_hidden_keys_cost_a_scan_nothing() -> None:
-    """Nobody else has a turn before the next row is found."""
+def test_scan_does_not_read_hidden_keys() -> None:
+    """The event loop is blocked until the scan finds its next row."""
     engine = CountingEngine()
     store = Store(engine)
     keys = [b"a/x", *[b"b/%d" % number for number in range(1000)], b"c/x"]
@@ -99,7 +99,7 @@ def test_hidden_keys_cost_a_scan_nothing() -> None:
 
 
 @pytest.mark.parametrize("prefix", [b"a/", b""])
-def test_changes_are_the_visible_ones(prefix: bytes) -> None:
+def test_changes_include_only_visible_keys(prefix: bytes) -> None:
     store = Store(MemoryEngine())
     store.apply_batch([(1, TrimHistory(0))])
     keys = [b"a/x", b"b/x", b"a/y"]
@@ -110,8 +110,8 @@ def test_changes_are_the_visible_ones(prefix: bytes) -> None:
     assert [change.key for change in found] == [b"a/x", b"a/y"]
 
 
-def test_hidden_sessions_are_passed_step_by_step() -> None:
-    """Others have their turn between two steps."""
+def test_each_hidden_session_takes_one_step() -> None:
+    """The caller can yield to the event loop between two steps."""
     store = Store(MemoryEngine())
     ids = [f"{number:08x}-1111-4111-8111-111111111111" for number in range(4)]
     made = [
@@ -126,7 +126,7 @@ def test_hidden_sessions_are_passed_step_by_step() -> None:
     view.close()
 
 
-def test_denied_keys_are_jumped_over_where_defaults_are_noted() -> None:
+def test_denied_keys_are_skipped_while_default_accesses_are_audited() -> None:
     engine = CountingEngine()
     store = Store(engine)
     keys = [b"a/x", *[b"b/%d" % number for number in range(1000)], b"c/x"]
@@ -140,7 +140,7 @@ def test_denied_keys_are_jumped_over_where_defaults_are_noted() -> None:
     assert (engine.rows, noted) == (2, [b"c/x"])
 
 
-def test_hidden_changes_count_as_read() -> None:
+def test_hidden_changes_count_toward_the_page_limit() -> None:
     engine = CountingEngine()
     store = Store(engine)
     store.apply_batch([(1, TrimHistory(0))])

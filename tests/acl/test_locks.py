@@ -1,9 +1,9 @@
-"""Who holds which lock, as far as the token may read the keys."""
+"""The list of held locks, filtered by the token's key permissions."""
 
 import json
 
 
-async def test_the_locks_that_are_held_are_listed(ruled):
+async def test_held_locks_are_listed_for_readable_keys(ruled):
     made = await ruled.ask("PUT", "/v1/session/create", b'{"NodeChecks": []}')
     session = json.loads(made.body)["ID"]
     for key in ("b", "a/x"):

@@ -1,4 +1,4 @@
-"""Whoever can prove an identity gets a token, with what the binding rules say."""
+"""Logins with auth methods, and the permissions that binding rules grant."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def signed(key=KEY, algorithm="ES256", **claims) -> str:
 
 @pytest.fixture
 async def serve():
-    """Serve documents on loopback, as somebody whom a method trusts."""
+    """Serve documents on loopback, as an identity provider."""
     runners = []
 
     async def start(answers) -> tuple[str, list]:
@@ -79,7 +79,7 @@ async def login(ruled, bearer, **more):
     return await ruled.ask("POST", "/v1/acl/login", json.dumps(body).encode(), "")
 
 
-async def test_a_signed_token_gives_the_rights_of_its_team_until_the_log_out(ruled):
+async def test_jwt_login_grants_the_bound_role_until_logout(ruled):
     await prepare(ruled, CONFIG, MaxTokenTTL="5m")
     answer = await login(ruled, signed(), Meta={"pod": "x"})
     assert answer.status == 200
@@ -111,14 +111,14 @@ async def test_a_signed_token_gives_the_rights_of_its_team_until_the_log_out(rul
         ({"key": None, "algorithm": "none"}, 500, "no known key"),
     ],
 )
-async def test_what_proves_nothing_gives_nothing(ruled, claims, status, why):
+async def test_invalid_jwt_is_rejected_with_a_reason(ruled, claims, status, why):
     await prepare(ruled, CONFIG)
     answer = await login(ruled, signed(**claims))
     assert (answer.status, why in answer.text) == (status, True), answer.text
 
 
-async def test_the_public_key_is_no_shared_secret(ruled):
-    """A token "signed" with the public key as if it were a password: an old trick."""
+async def test_public_key_is_not_accepted_as_an_hmac_secret(ruled):
+    """This is the JWT algorithm confusion attack."""
     await prepare(ruled, CONFIG)
     head, body, _ = signed().split(".")
     import base64
@@ -135,8 +135,8 @@ JWK = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(KEY.public_key())) | {"kid": 
 WITHOUT_KEYS = {name: value for name, value in CONFIG.items() if name != "JWTValidationPubKeys"}
 
 
-async def test_keys_may_come_from_a_url(ruled, serve, monkeypatch):
-    """However many there are; and they are not asked for again by each who tries."""
+async def test_keys_are_fetched_from_a_jwks_url(ruled, serve, monkeypatch):
+    """The key set can be large, and failed logins must not fetch it again."""
     monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 300.0)
     others = [JWK | {"kid": f"other-{number}"} for number in range(2000)]
     url, asked = await serve({"/keys": {"keys": [*others, JWK]}})
@@ -162,7 +162,7 @@ async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
     assert len(asked) == 4
 
 
-async def test_many_at_once_share_one_question(ruled, serve):
+async def test_concurrent_lookups_share_one_jwks_request(ruled, serve):
     url, asked = await serve({"/keys": {"keys": [JWK]}})
     source = Source(f"{url}/keys", "", False)
     key_sets = KeySets()
@@ -174,7 +174,7 @@ async def test_many_at_once_share_one_question(ruled, serve):
     assert {id(each) for each in found} == {id(found[0])}
 
 
-async def test_an_issuer_vouches_for_its_own_tokens_alone(ruled, serve):
+async def test_discovery_rejects_tokens_of_another_issuer(ruled, serve):
     """Some providers sign for all of their customers with the same keys."""
     answers = {"/a/.well-known/openid-configuration": {}, "/keys": {"keys": [JWK]}}
     url, _ = await serve(answers)
@@ -186,13 +186,13 @@ async def test_an_issuer_vouches_for_its_own_tokens_alone(ruled, serve):
     assert "Invalid issuer" in (await login(ruled, signed(iss=f"{url}/b"))).text
 
 
-async def test_a_token_for_others_is_refused_where_no_audience_is_bound(ruled):
+async def test_jwt_with_an_audience_is_rejected_if_none_is_bound(ruled):
     await prepare(ruled, CONFIG | {"BoundAudiences": []})
     assert "error validating claims" in (await login(ruled, signed())).text
     assert (await login(ruled, signed(aud=None))).status == 200
 
 
-async def test_a_rule_for_a_claim_that_is_not_mapped_any_more_gives_nothing(ruled):
+async def test_rule_that_uses_an_unmapped_claim_fails_the_login(ruled):
     await prepare(ruled, CONFIG, selector="")
     await ruled.ask(
         "PUT",
@@ -202,7 +202,7 @@ async def test_a_rule_for_a_claim_that_is_not_mapped_any_more_gives_nothing(rule
     assert "unknown variable accessed: value.team" in (await login(ruled, signed())).text
 
 
-async def test_a_method_that_is_deleted_meanwhile_gives_no_token(ruled, serve):
+async def test_login_fails_if_its_method_is_deleted_concurrently(ruled, serve):
     store = ruled.node.replica.store
 
     def delete(_) -> dict:
@@ -238,7 +238,7 @@ async def test_a_pod_logs_in_by_its_service_account(ruled, serve):
     assert (await login(ruled, "")).status == 500
 
 
-async def test_with_its_method_all_its_tokens_go(ruled):
+async def test_deleting_a_method_deletes_its_tokens_and_rules(ruled):
     await prepare(ruled, CONFIG)
     secret = (await login(ruled, signed())).json["SecretID"]
     await ruled.ask("DELETE", "/v1/acl/auth-method/m")
@@ -271,15 +271,15 @@ async def test_with_its_method_all_its_tokens_go(ruled):
     ],
     ids=repr,
 )
-async def test_what_could_never_work_is_refused(ruled, what, members, why):
+async def test_invalid_method_or_binding_rule_is_rejected(ruled, what, members, why):
     await prepare(ruled, CONFIG)
     answer = await ruled.ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
     assert answer.status == 500
     assert why in answer.text
 
 
-async def test_whoever_logs_in_removes_tokens_that_have_ended(ruled):
-    """Few at a time, wherever they are, so that nobody waits for it."""
+async def test_logins_remove_expired_tokens(ruled):
+    """Each login removes only a limited number, so that it stays fast."""
     await prepare(ruled, CONFIG)
     store = ruled.node.replica.store
     rows = []

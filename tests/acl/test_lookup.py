@@ -1,4 +1,4 @@
-"""How rules are found among thousands."""
+"""The cost of looking up ACL objects among thousands."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 
 
-def test_a_name_is_found_without_reading_all_others_in_full(
+def test_lookup_by_name_decodes_only_candidate_rows(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One request may not take the longer the more there are."""
+    """Decoding every row would make requests slow in a large cluster."""
     roles = [Role(f"id-{number:03}", f"role-{number}") for number in range(300)]
     roles[5] = roles[5]._replace(description="role-77")
     store = Store(MemoryEngine())
@@ -46,8 +46,8 @@ def test_a_name_is_found_without_reading_all_others_in_full(
     assert builtin is lookup.MANAGEMENT
 
 
-def test_rows_are_written_and_removed_a_step_each() -> None:
-    """An auth method takes thousands of tokens with it."""
+def test_rows_are_written_and_removed_one_per_step() -> None:
+    """Deleting an auth method can delete thousands of tokens."""
     roles = [Role(f"id-{number}", f"role-{number}") for number in range(100)]
     removals = tuple([("role", role.row_id) for role in roles])
     store = Store(MemoryEngine())
@@ -89,7 +89,7 @@ def test_an_auth_method_is_deleted_without_decoding_tokens(
     assert decode.call_count == 0
 
 
-def test_a_long_policy_is_not_read_anew_for_each_token(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_policy_is_parsed_once_for_all_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     text = "".join([f'key "long/{number}" {{ policy = "read" }}\n' for number in range(1000)])
     store = Store(MemoryEngine())
     store.apply_batch([(1, AclWrite(0, (put(Policy("p", "long", rules=text)),)))])
@@ -111,13 +111,13 @@ def test_token_with_a_policy_that_cannot_be_parsed_is_rejected() -> None:
         list(lookup.rules_of(store.engine, token, "dc1"))
 
 
-def test_many_rules_are_not_merged_anew_for_each_token(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_rule_set_is_merged_once_for_all_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     rules = [Rule("key", f"merged/{number}/", True, Access.READ) for number in range(1000)]
     ranges = authorizer.Authorizer(rules, default_allow=False).readable_keys()
     assert len(ranges) == len(rules)
     with monkeypatch.context() as patch:
-        patch.delattr(authorizer._Names, "add")
-        patch.delattr(authorizer._Names, "find")
+        patch.delattr(authorizer._ResourceRules, "add")
+        patch.delattr(authorizer._ResourceRules, "find")
         assert authorizer.Authorizer(iter(rules), default_allow=False).readable_keys() == ranges
     assert authorizer.Authorizer(rules, default_allow=True).readable_keys() == ((b"", None),)
     rules[7] = rules[7]._replace(access=Access.DENY)

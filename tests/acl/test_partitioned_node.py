@@ -1,4 +1,4 @@
-"""A node without a leader: for how long its ``?stale`` reads believe in a token that may be deleted."""
+"""How long a node without a leader authorizes ``?stale`` reads with its local ACLs."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from tests.acl.conftest import MANAGEMENT, Ruled
 PATHS = ("/v1/kv/a/x?stale", "/v1/kv/a/?stale&recurse", "/v1/catalog/nodes?stale")
 
 
-async def test_a_node_without_a_leader_believes_in_tokens_for_a_limited_time(
+async def test_node_without_a_leader_accepts_tokens_for_a_limited_time(
     ruled: Ruled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The bound that docs/operations/acls.md states."""
+    """The limit is documented in docs/operations/acls.md."""
     await ruled.ask("PUT", "/v1/kv/a/x", b"1")
     rules = [f'{kind}_prefix "" {{ policy = "read" }}' for kind in ("key", "node", "agent")]
     secret = (await ruled.token("\n".join([*rules, 'acl = "write"'])))["SecretID"]
@@ -28,9 +28,7 @@ async def test_a_node_without_a_leader_believes_in_tokens_for_a_limited_time(
     monkeypatch.setattr(freshness, "OUTAGE_S", -freshness.REFRESH_S)
     assert [await ask(path) for path in (*PATHS, "/v1/snapshot?stale")] == [500] * 4
     for path in ("self", "services", "checks", "members"):
-        assert await ask(f"/v1/agent/{path}") == 200, (
-            "it still tells of itself, by the rules it knows"
-        )
+        assert await ask(f"/v1/agent/{path}") == 200, "agent routes still use the local ACLs"
     assert await ask("/v1/status/leader?stale") == 200
     assert await ask("/v1/snapshot?stale", MANAGEMENT) == 200, "the last way to save the data"
     assert await ask("/v1/snapshot?stale", manager) == 200

@@ -1,4 +1,4 @@
-"""Who may see, write and use prepared queries."""
+"""The permissions that are required to read, write and execute prepared queries."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ async def make(ruled: Ruled, secret: str, **members: object) -> int:
     return (await ruled.ask("POST", "/v1/query", body, secret)).status
 
 
-async def test_rules_for_queries(ruled: Ruled) -> None:
+async def test_query_rules_control_reads_and_writes(ruled: Ruled) -> None:
     owner = (await ruled.token('query_prefix "a" { policy = "write" }'))["SecretID"]
     reader = (await ruled.token('query "ab" { policy = "read" }'))["SecretID"]
     assert [await make(ruled, owner, Name=name) for name in ("ab", "ac", "b")] == [200, 200, 403]
@@ -34,7 +34,7 @@ async def test_rules_for_queries(ruled: Ruled) -> None:
     assert (await ruled.ask("DELETE", path, secret=owner)).status == 200
 
 
-async def test_a_query_finds_what_its_user_may_see(ruled: Ruled) -> None:
+async def test_query_results_are_filtered_by_the_callers_token(ruled: Ruled) -> None:
     registered = json.dumps({"Node": "n", "Address": "a", "Service": SERVICE}).encode()
     assert (await ruled.ask("PUT", "/v1/catalog/register", registered)).status == 200
     assert (

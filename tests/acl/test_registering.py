@@ -1,4 +1,4 @@
-"""What it needs to register something in the catalog, and to replace what is there."""
+"""The permissions that are required to register or replace catalog records."""
 
 from __future__ import annotations
 
@@ -45,7 +45,9 @@ MINE = {"ID": "m", "Service": "mine"}
     ],
     ids=repr,
 )
-async def test_what_is_replaced_is_protected(ruled: Ruled, body: Any, status: int) -> None:
+async def test_registration_requires_write_on_the_replaced_records(
+    ruled: Ruled, body: Any, status: int
+) -> None:
     theirs = {
         "Service": {"ID": "y", "Service": "yours"},
         "Check": {"CheckID": "c", "ServiceID": "y"},
@@ -90,7 +92,9 @@ Y = {"ID": "y", "Service": "mine"}
     ],
     ids=repr,
 )
-async def test_so_it_is_in_transactions(ruled: Ruled, operations: Any, status: int) -> None:
+async def test_transaction_requires_write_on_the_replaced_records(
+    ruled: Ruled, operations: Any, status: int
+) -> None:
     theirs = {
         "Service": {"ID": "y", "Service": "yours"},
         "Check": {"CheckID": "c", "ServiceID": "y"},
@@ -104,8 +108,8 @@ async def test_so_it_is_in_transactions(ruled: Ruled, operations: Any, status: i
         assert answer.json["Errors"] == [{"OpIndex": 0, "What": "Permission denied"}]
 
 
-def test_what_a_transaction_finds_is_judged_before_it_is_told() -> None:
-    """It may have been registered after the transaction was judged."""
+def test_transaction_results_are_filtered_before_they_are_returned() -> None:
+    """A record can be registered after the transaction was authorized."""
     found = [
         Node("", "mine", "a"),
         Node("", "yours", "a"),
@@ -120,7 +124,7 @@ def test_what_a_transaction_finds_is_judged_before_it_is_told() -> None:
     assert outcome.records == (records[0], records[2], records[4])
 
 
-async def test_a_node_is_not_made_by_whoever_leaves_nodes_alone(ruled: Ruled) -> None:
+async def test_skip_node_update_cannot_create_a_node_without_permission(ruled: Ruled) -> None:
     secret = (await ruled.token('service "mine" { policy = "write" }'))["SecretID"]
     body = {"Node": "new", "Address": "10.0.0.1", "SkipNodeUpdate": True}
     assert (await ruled.ask("PUT", PATH, json.dumps(body).encode(), secret)).status == 403
@@ -136,10 +140,10 @@ async def test_a_node_is_not_made_by_whoever_leaves_nodes_alone(ruled: Ruled) ->
     ],
     ids=repr,
 )
-async def test_a_node_that_is_behind_goes_by_the_newest_names(
+async def test_lagging_node_authorizes_against_the_latest_names(
     ruled: Ruled, monkeypatch: pytest.MonkeyPatch, path: str, body: Any
 ) -> None:
-    """A service got another name, of which this node has not heard."""
+    """The service was renamed, but this node has not applied that entry yet."""
     service = {"Service": Y, "Check": {"CheckID": "c", "ServiceID": "y"}}
     assert (await ruled.ask("PUT", PATH, json.dumps(THERE | service).encode())).status == 200
     secret = (await ruled.token(RULES))["SecretID"]
@@ -161,7 +165,7 @@ async def test_a_node_that_is_behind_goes_by_the_newest_names(
     assert found.name == "yours"
 
 
-def test_ids_are_found_by_one_look_at_all_nodes_without_decoding_them(
+def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     nodes = [Node(f"Id-{at}" if at else "", f"n{at}", "10.0.0.1") for at in range(100)]
@@ -175,7 +179,7 @@ def test_ids_are_found_by_one_look_at_all_nodes_without_decoding_them(
 
     scans, scan = [], MemoryEngine.scan
     monkeypatch.setattr(MemoryEngine, "scan", lambda *args: scans.append(args) or scan(*args))
-    # A node is read by its id in any case, and renamed only by just that id.
+    # Reads match a node ID in any case, but renames require an exact match.
     asked = [(Verb.SET, "Id-7"), (Verb.SET, "id-7"), (Verb.SET, "Id-77"), (Verb.SET, "")]
     asked += [(Verb.GET, "ID-7"), (Verb.GET, "Id-8"), (Verb.GET, "none")]
     ops = [TxnOp(verb, b"", record=AnyRecord(Node(id_, "new", ""))) for verb, id_ in asked]

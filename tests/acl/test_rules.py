@@ -1,4 +1,4 @@
-"""Policies as people write them, and what they allow."""
+"""Parsing of policies, and the accesses that they allow."""
 
 import re
 
@@ -30,7 +30,7 @@ JSON = """{
 
 
 @pytest.mark.parametrize("text", [HCL, JSON, HCL.replace("\n", "\r\n"), HCL.replace("key", "KEY")])
-def test_hcl_and_json_mean_the_same(text):
+def test_hcl_and_json_are_equivalent(text):
     assert sorted(parse_rules(text)) == [
         Rule("intention", "shop", False, WRITE),
         Rule("key", "shop/", True, WRITE),
@@ -60,7 +60,7 @@ def test_hcl_and_json_mean_the_same(text):
         ("[" * 5000, "Failed to parse ACL rules"),
     ],
 )
-def test_a_mistake_is_named(text, why):
+def test_error_message_names_the_mistake(text, why):
     with pytest.raises(ValueError, match=re.escape(why)):
         parse_rules(text)
 
@@ -122,11 +122,11 @@ def test_lone_surrogate_in_a_name_becomes_the_replacement_character(text):
     assert allows(text, "key", READ, "\ufffd".encode())
 
 
-def test_no_text_has_no_rules():
+def test_empty_policy_has_no_rules():
     assert parse_rules(" \n") == ()
 
 
-def test_the_name_itself_counts_before_the_longest_prefix():
+def test_exact_rule_takes_precedence_over_the_longest_prefix():
     text = """
     key_prefix "" { policy = "read" }
     key_prefix "a/" { policy = "deny" }
@@ -141,7 +141,7 @@ def test_the_name_itself_counts_before_the_longest_prefix():
     assert allows(text, "key", READ, b"a/b/c")
 
 
-def test_of_two_policies_deny_wins_and_then_the_one_that_allows_more():
+def test_deny_wins_a_conflict_and_otherwise_the_higher_level():
     rules = [parse_rules(f'key "a" {{ policy = "{level}" }}') for level in ("read", "write")]
     assert Authorizer([*rules[0], *rules[1]], default_allow=False).allows("key", WRITE, b"a")
     deny = parse_rules('key "a" { policy = "deny" }')
@@ -149,7 +149,7 @@ def test_of_two_policies_deny_wins_and_then_the_one_that_allows_more():
         assert not Authorizer(order, default_allow=True).allows("key", READ, b"a")
 
 
-def test_a_tree_may_be_deleted_only_if_no_rule_protects_anything_in_it():
+def test_tree_delete_requires_write_on_every_key_under_it():
     text = 'key_prefix "a/" { policy = "write" } key "a/b/c" { policy = "read" }'
     authorizer = Authorizer(parse_rules(text), default_allow=False)
     assert authorizer.allows_below(b"a/x/", WRITE)
@@ -158,12 +158,12 @@ def test_a_tree_may_be_deleted_only_if_no_rule_protects_anything_in_it():
     assert not authorizer.allows_below(b"", WRITE)
 
 
-def test_nobody_manages_tokens_by_default():
+def test_default_allow_excludes_acl_management():
     assert allows("", "key", WRITE, b"a", default_allow=True)
     assert not allows("", "acl", READ, default_allow=True)
 
 
-def test_what_is_only_allowed_by_default_is_noted():
+def test_access_allowed_only_by_default_is_reported():
     noted = []
     rules = parse_rules('key_prefix "a/" { policy = "write" }')
     authorizer = Authorizer(rules, default_allow=True, note=lambda *what: noted.append(what))

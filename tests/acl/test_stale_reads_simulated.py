@@ -1,4 +1,4 @@
-"""Tokens are deleted while nodes are cut off and killed, on virtual time."""
+"""Simulation of stale reads while tokens are deleted and nodes are partitioned or killed."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ SECRET = "secret"
 TOKEN = Token("a-token", hashed(SECRET))
 
 
-class Door:
-    """One node's stale reads, by the rules that it knows."""
+class StaleReader:
+    """Sends stale reads to one node, which authorizes them with its local ACLs."""
 
     def __init__(self, machine: Machine) -> None:
         settings = HttpSettings(acl_enabled=True, acl_default_policy="allow", acl_audit="off")
@@ -40,7 +40,7 @@ class Door:
             machine.replica, cast("Any", None), cast("Any", None), settings, control
         )
         self.answers: list[tuple[float, bool]] = []
-        """When each was asked, and whether the token was let in."""
+        """The time of each request, and whether it was allowed."""
 
     def ask(self) -> None:
         asked_at = self._clock.time()
@@ -52,17 +52,17 @@ class Door:
         self._runner.start(read, respond, None, Caller(SECRET))
 
 
-class History:
-    """When the token was deleted, as far as that is certain."""
+class TokenHistory:
+    """Tracks since when the token has certainly been deleted."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._index = 0
         self.gone_since: float | None = None
-        """By then it was deleted, and nobody has tried to make it again."""
+        """The token was deleted by this time, and there has been no attempt to recreate it."""
 
     def look(self) -> None:
-        """Find the newest rules on any machine."""
+        """Update the state from the newest ACLs on any machine."""
         stores = [machine.replica.store.engine for machine in self._cluster.machines]
         newest = max(stores, key=lambda engine: read_acl_index(engine.get))
         index = read_acl_index(newest.get)
@@ -72,11 +72,11 @@ class History:
             self.gone_since = None if exists else self._cluster.world.now
 
     def change(self, leader: Machine) -> None:
-        """Delete the token, or make it; whether that happens is seen later."""
+        """Propose to delete or recreate the token. The outcome is observed later."""
         get = leader.replica.store.engine.get
         as_of = read_acl_index(get)
         if read_acl_row(get, KINDS[Token], TOKEN.row_id) is None:
-            if as_of >= self._index:  # else it is refused
+            if as_of >= self._index:  # otherwise the command is rejected
                 self.gone_since = None
             leader.ask(AclWrite(as_of, tuple(token_rows(TOKEN))))
         else:
@@ -84,15 +84,15 @@ class History:
 
 
 def play(seed: int) -> tuple[int, int]:
-    """Return how many reads were let in and refused after a deletion."""
+    """Return how many reads were allowed and denied after a deletion."""
     rng = random.Random(seed)
     cluster = Cluster(3)
     for machine in cluster.machines:
         machine.level = LEVEL
     leader = cluster.found().led_by(0)
     cluster.ask(leader, RaiseLevel(LEVEL))
-    doors = {machine.name: Door(machine) for machine in cluster.machines}
-    history = History(cluster)
+    doors = {machine.name: StaleReader(machine) for machine in cluster.machines}
+    history = TokenHistory(cluster)
     late = refused = 0
     for _ in range(STEPS):
         gone_since = history.gone_since
@@ -101,11 +101,11 @@ def play(seed: int) -> tuple[int, int]:
                 doors[machine.name].ask()
         cluster.run(rng.uniform(0.01, 0.3))
         for door in doors.values():
-            for asked_at, was_let_in in door.answers:
+            for asked_at, was_allowed in door.answers:
                 if gone_since is not None and asked_at > gone_since:
-                    assert not was_let_in or asked_at - gone_since <= AGE_S, f"seed {seed}"
-                    late += was_let_in
-                    refused += not was_let_in
+                    assert not was_allowed or asked_at - gone_since <= AGE_S, f"seed {seed}"
+                    late += was_allowed
+                    refused += not was_allowed
             door.answers.clear()
         history.look()
         machine = rng.choice(cluster.machines)
@@ -119,23 +119,23 @@ def play(seed: int) -> tuple[int, int]:
                 machine.kill()
             case 3 | 4 | 5 | 6 if machine.replica.stopped:
                 machine.start()
-                doors[machine.name] = Door(machine)
+                doors[machine.name] = StaleReader(machine)
             case 7 | 8 if (leading := cluster.leader()) is not None:
                 cluster.network.heal()
                 if machine is not leading:
-                    cluster.isolate(machine)  # it does not hear of the change
+                    cluster.isolate(machine)  # so that it misses the change
                 history.change(leading)
     return late, refused
 
 
 @pytest.mark.slow
-def test_nobody_is_let_in_by_old_rules_for_longer_than_stated(
+def test_deleted_token_is_not_accepted_longer_than_documented(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(freshness, "OUTAGE_S", AGE_S - freshness.REFRESH_S)
     late, refused = map(sum, zip(*map(play, range(SEEDS)), strict=True))
     assert late, "no node was behind"
-    assert refused, "no node heard of a deletion"
+    assert refused, "no node learned of a deletion"
 
 
 def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage() -> None:
@@ -145,7 +145,7 @@ def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage()
     leader = cluster.found().led_by(0)
     cluster.ask(leader, RaiseLevel(LEVEL))
     cluster.ask(leader, AclWrite(0, tuple(token_rows(TOKEN))))
-    doors = [Door(machine) for machine in cluster.machines]
+    doors = [StaleReader(machine) for machine in cluster.machines]
     cluster.run(3.9)
     for machine in cluster.machines:
         cluster.isolate(machine)

@@ -1,4 +1,4 @@
-"""Templated policies: what a token may do that names one, and how clients look at them."""
+"""Templated policies: the permissions that they grant, and their API."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.acl.test_login import CONFIG, login, prepare, signed
 API = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
 
 
-def test_a_template_gives_the_rules_that_its_text_says() -> None:
+def test_template_rules_match_the_template_text() -> None:
     for name, template in TEMPLATES.items():
         assert tuple(rules_for(name, "x")) == parse_rules(template.text.replace(NAME, "x"))
 
@@ -24,7 +24,7 @@ async def register(ruled: Ruled, name: str, secret: str) -> int:
     return int((await ruled.ask("PUT", "/v1/agent/service/register", body, secret)).status)
 
 
-async def test_a_token_or_role_may_do_what_its_template_says(ruled: Ruled) -> None:
+async def test_token_or_role_gets_the_permissions_of_its_template(ruled: Ruled) -> None:
     token = await ruled.make("token", TemplatedPolicies=[API])
     expected = {"TemplateName": "builtin/service", "TemplateVariables": {"name": "api"}}
     assert token["TemplatedPolicies"] == [expected]
@@ -36,7 +36,7 @@ async def test_a_token_or_role_may_do_what_its_template_says(ruled: Ruled) -> No
         assert await register(ruled, "web", made["SecretID"]) == 403
 
 
-async def test_whoever_logs_in_may_get_one_for_its_name(ruled: Ruled) -> None:
+async def test_binding_rule_can_grant_a_templated_policy(ruled: Ruled) -> None:
     await prepare(ruled, CONFIG)
     rule = {"AuthMethod": "m", "BindType": "templated-policy", "BindName": "builtin/service"}
     made = await ruled.make("binding-rule", **rule, BindVars={"Name": "${value.team}"})
@@ -55,12 +55,14 @@ async def test_whoever_logs_in_may_get_one_for_its_name(ruled: Ruled) -> None:
     ],
     ids=["unknown", "no name", "rules in the name"],
 )
-async def test_what_is_no_template_or_no_name_is_refused(ruled: Ruled, policy: object) -> None:
+async def test_unknown_template_or_invalid_variable_is_rejected(
+    ruled: Ruled, policy: object
+) -> None:
     body = json.dumps({"TemplatedPolicies": [policy]}).encode()
     assert (await ruled.ask("PUT", "/v1/acl/token", body)).status == 500
 
 
-async def test_they_are_listed_read_and_tried(ruled: Ruled) -> None:
+async def test_templates_can_be_listed_read_and_previewed(ruled: Ruled) -> None:
     path = "/v1/acl/templated-policy"
     listed = (await ruled.ask("GET", "/v1/acl/templated-policies")).json
     assert (await ruled.ask("GET", f"{path}/name/builtin/dns")).json == listed["builtin/dns"]

@@ -1,4 +1,4 @@
-"""The tokens of concurrent logins share a log entry, and fail one by one."""
+"""The tokens of concurrent logins share a log entry, but fail independently."""
 
 from __future__ import annotations
 

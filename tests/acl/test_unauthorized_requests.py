@@ -1,4 +1,4 @@
-"""Every route with no token and with wrong, expired, deleted and too narrow ones: nothing is done or told."""
+"""With a missing, unknown, expired, deleted or insufficient token, no route changes or reveals data."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from kvnode.http.route_permissions import anybody, by_data
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index
 
 NARROW = 'key_prefix "other/" { policy = "write" } node_prefix "other" { policy = "write" }'
-"""Rules that allow nothing of what is attempted."""
+"""Rules that allow none of the attempted requests."""
 SECRET_TEXT = b"hush"
 
 ATTEMPTS = {
-    # What is asked, and the rules that it needs.
+    # Each request, and the rules that it requires.
     "GET /v1/kv/b/x": 'key "b/x" { policy = "read" }',
     "GET /v1/kv/b/x?raw": 'key_prefix "b/" { policy = "read" }',
     "GET /kv/b/x": 'key_prefix "" { policy = "read" }',
@@ -71,7 +71,7 @@ BODIES = {
 
 
 async def expired(ruled) -> str:
-    """Put a token into the store whose time is over."""
+    """Store an expired token and return its secret."""
     secret = "22222222-2222-4222-8222-222222222222"
     accessor = "33333333-3333-4333-8333-333333333333"
     past = (datetime.now(UTC) - timedelta(seconds=1)).isoformat()
@@ -110,7 +110,7 @@ async def none(_) -> str:
 
 @pytest.mark.parametrize("who", [none, wrong, expired, deleted, narrow])
 @pytest.mark.parametrize("attempt", ATTEMPTS)
-async def test_nothing_is_done_or_told_without_the_right_token(ruled, attempt, who):
+async def test_unauthorized_request_changes_and_reveals_nothing(ruled, attempt, who):
     for key in (b"b/x", b"b/z"):
         await ruled.ask("PUT", f"/v1/kv/{key.decode()}", SECRET_TEXT)
     secret = await who(ruled)
@@ -122,19 +122,19 @@ async def test_nothing_is_done_or_told_without_the_right_token(ruled, attempt, w
     assert answer.status in {403, 404} or answer.body in {b"[]", b"[]\n", b"0\n"}, answer
     assert SECRET_TEXT not in answer.body
     assert b"b/" not in answer.body
-    # The same with the right one.
+    # The same request succeeds with the required permissions.
     allowed = (await ruled.token(ATTEMPTS[attempt]))["SecretID"]
     answer = await ruled.ask(method, path, BODIES.get(attempt, b"1"), allowed)
     assert answer.status in {200, 409}, answer
 
 
-async def test_every_route_says_what_it_needs(ruled):
+async def test_every_route_declares_its_permissions(ruled):
     missing = [route.path for route in ruled.node.server.router.routes if route.needs is None]
     assert not missing
 
 
-async def test_an_archive_is_not_received_from_whoever_may_not_restore(ruled):
-    """It would take room on the disk."""
+async def test_unauthorized_restore_is_denied_before_the_upload(ruled):
+    """The upload would use disk space."""
     reader, writer = await ruled.node.connect()
     writer.write(b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")
     async with asyncio.timeout(5):
@@ -142,7 +142,7 @@ async def test_an_archive_is_not_received_from_whoever_may_not_restore(ruled):
     writer.close()
 
 
-async def test_open_routes_tell_nothing_of_the_data(ruled):
+async def test_only_the_expected_routes_are_public(ruled):
     opened = {
         route.path
         for route in ruled.node.server.router.routes
@@ -175,8 +175,8 @@ OPERATIONS = [
 
 @pytest.mark.parametrize("beside", [None, {"Verb": "set", "Key": "a/x", "Value": "MQ=="}])
 @pytest.mark.parametrize(("operation", "_needs"), OPERATIONS, ids=lambda o: str(o)[:30])
-async def test_each_operation_of_a_transaction_is_judged(ruled, operation, _needs, beside):
-    """It is named as denied, whether the key exists or not."""
+async def test_each_operation_of_a_transaction_is_authorized(ruled, operation, _needs, beside):
+    """The error is the same whether or not the key exists."""
     await ruled.ask("PUT", "/v1/kv/b/x", SECRET_TEXT)
     secret = (await ruled.token('key_prefix "a/" { policy = "write" }'))["SecretID"]
     items = [{"KV": operation}] + ([{"KV": beside}] if beside else [])
@@ -191,7 +191,7 @@ async def test_each_operation_of_a_transaction_is_judged(ruled, operation, _need
     assert told[0] == (409, b'{"Results":null,"Errors":[{"OpIndex":0,"What":"Permission denied"}]}')
 
 
-async def test_a_tree_in_a_transaction_holds_what_may_be_seen(ruled):
+async def test_get_tree_returns_only_visible_keys(ruled):
     for key in ("a/x", "a/hidden"):
         await ruled.ask("PUT", f"/v1/kv/{key}", SECRET_TEXT)
     rules = 'key_prefix "a/" { policy = "write" } key "a/hidden" { policy = "deny" }'

@@ -1,4 +1,4 @@
-"""Filter expressions: what they select, and what is none."""
+"""Filter expressions: their results, and the errors for invalid ones."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ITEM: dict[str, Any] = {
     "Checks": [{"Status": "passing"}, {"Status": "critical"}],
     "Service": {"Service": "web"},
 }
-ANSWER = an_object(
+SCHEMA = an_object(
     "Node Empty",
     "Port",
     Up=TRUTH,
@@ -71,8 +71,8 @@ ANSWER = an_object(
         ('Node == "a\\"b"', False),
     ],
 )
-def test_an_expression_selects(expression: str, wanted: bool) -> None:
-    assert parse_filter(expression, ANSWER)(ITEM) is wanted
+def test_expression_gives_the_expected_result(expression: str, wanted: bool) -> None:
+    assert parse_filter(expression, SCHEMA)(ITEM) is wanted
 
 
 @pytest.mark.parametrize(
@@ -94,21 +94,21 @@ def test_an_expression_selects(expression: str, wanted: bool) -> None:
         '"',
     ],
 )
-def test_what_is_none_is_told(expression: str) -> None:
+def test_invalid_expression_is_rejected(expression: str) -> None:
     with pytest.raises(BadRequest, match="Failed to create boolean expression evaluator"):
-        parse_filter(expression, ANSWER)
+        parse_filter(expression, SCHEMA)
 
 
 @pytest.mark.parametrize("expression", ["None == x", "Node.x == y", "Service.None is empty"])
-def test_a_member_that_there_is_not_is_told(expression: str) -> None:
+def test_unknown_selector_is_rejected(expression: str) -> None:
     with pytest.raises(BadRequest, match="is not valid"):
-        parse_filter(expression, ANSWER)(ITEM)
+        parse_filter(expression, SCHEMA)(ITEM)
 
 
 @given(st.text('()[]."`\\ =!andortisNdeTgcp1', max_size=60))
-def test_nothing_else_happens(expression: str) -> None:
+def test_arbitrary_input_raises_only_bad_request(expression: str) -> None:
     with suppress(BadRequest):
-        parse_filter(expression, ANSWER)(ITEM)
+        parse_filter(expression, SCHEMA)(ITEM)
 
 
 @pytest.mark.parametrize(
@@ -132,10 +132,10 @@ def test_nothing_else_happens(expression: str) -> None:
         ('Node matches "("', 'Failed to compile regular expression "(": error parsing regexp: '),
     ],
 )
-def test_a_value_of_another_type_is_told(expression: str, reason: str) -> None:
-    """Consul's texts; nothing is there to be filtered yet."""
+def test_value_of_the_wrong_type_is_rejected(expression: str, reason: str) -> None:
+    """The messages are Consul's, and they are raised before any item is filtered."""
     with pytest.raises(BadRequest) as caught:
-        parse_filter(expression, ANSWER)
+        parse_filter(expression, SCHEMA)
     assert reason in str(caught.value)
 
 
@@ -147,14 +147,14 @@ def test_a_value_of_another_type_is_told(expression: str, reason: str) -> None:
         ('Node matches "^n[0-9]$"', True),
         ("Node not matches 2", True),
         ("Meta.none matches a", False),
-        ("Checks.Status != passing", True),  # one of them is another
+        ("Checks.Status != passing", True),  # one of the checks has another status
         ("not Checks.Status == passing", False),
         ("Checks is empty", False),
     ],
 )
-def test_values_are_of_the_members_type(expression: str, wanted: bool) -> None:
-    assert parse_filter(expression, ANSWER)(ITEM) is wanted
+def test_values_are_converted_to_the_type_of_the_field(expression: str, wanted: bool) -> None:
+    assert parse_filter(expression, SCHEMA)(ITEM) is wanted
 
 
-def test_what_an_answer_leaves_out_is_empty() -> None:
+def test_omitted_field_counts_as_empty() -> None:
     assert parse_filter('Notes == "" and ServiceTags is empty', CHECK)({})

@@ -111,7 +111,7 @@ def test_writes_in_flight_count(leader: Leader) -> None:
     assert "times the number of checks" in leader.propose(register(LARGE_TAGS))
 
 
-def test_deleted_checks_free_their_places(leader: Leader) -> None:
+def test_deleted_checks_no_longer_count(leader: Leader) -> None:
     leader.write(register(count=FULL))
     one_more = Register("n", checks=checks(1, "x"))
     assert leader.write(one_more)

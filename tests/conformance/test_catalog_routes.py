@@ -95,7 +95,7 @@ async def test_a_service_from_its_registration_to_its_end(agent: Agent) -> None:
         ("service/register", '{"Name":"x\\u0000"}', 400,
          "Invalid name or number in the registration"),
         ("service/register", '{"Name":"x","Kind":"connect-proxy"}', 400,
-         "Invalid service: there is no service mesh here (Kind, Proxy, Connect)"),
+         "Invalid service: service mesh is not supported (Kind, Proxy, Connect)"),
         ("service/register", '{"Name":"x","Check":{"GRPC":"h:1","TTL":"1h"}}', 400,
          "Invalid check: gRPC checks are not implemented"),
         ("check/register", '{"Name":"x","TTL":"1h","ServiceID":"none"}', 500,

@@ -255,7 +255,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "RC-61",
         "cluster",
         20,
-        replacing(sessions, "_let_go", lambda *_: None),
+        replacing(sessions, "_release_or_delete", lambda *_: None),
         workloads=("sessions",),
     ),
     Mutant(

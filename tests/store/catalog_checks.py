@@ -1,4 +1,4 @@
-"""The registry's part of a store's check of itself; see ``checks``."""
+"""The catalog part of the store's consistency check (see ``checks``)."""
 
 from __future__ import annotations
 
@@ -32,10 +32,9 @@ from kvnode.store.encoding.records import (
 
 
 class RegistryAudit:
-    """Gathers what a walk over all rows shows of the registry."""
+    """Collects the catalog's rows during a full scan and checks them against each other."""
 
     def __init__(self, meta: Meta) -> None:
-        """Nothing was seen yet."""
         self._meta = meta
         self._problems: list[str] = []
         self._nodes: set[bytes] = set()
@@ -48,7 +47,7 @@ class RegistryAudit:
         self._bound: list[tuple[Session, set[bytes]]] = []
 
     def row(self, raw: bytes, record: bytes) -> None:
-        """Look at one row of one of the registry's tables."""
+        """Check one row of a catalog table."""
         table = raw[:1]
         if table == NODES:
             node = decode_node(raw, record)
@@ -70,18 +69,18 @@ class RegistryAudit:
         elif table == INDEXES:
             self._indexes[raw[1:]] = decode_tombstone(raw, record)
         else:
-            assert table in (BY_NAME, BY_SERVICE, BOUND), "the caller knows our tables"
+            assert table in (BY_NAME, BY_SERVICE, BOUND), "not a catalog table"
             self._derived.add(raw)
 
     def session(self, session: Session) -> None:
-        """Note a session."""
+        """Record a session, whose bindings are checked later."""
         rows = bound_keys(session)
         self._wanted |= rows
         self._bound.append((session, rows))
 
     def _place(self, raw: bytes, wanted: bytes) -> None:
         if raw != wanted:
-            self._problems.append(f"row {raw!r} of the registry should be {wanted!r}")
+            self._problems.append(f"catalog row {raw!r} should be {wanted!r}")
 
     def _age(self, table: str, raw: bytes, created: int, modified: int) -> None:
         self._newest[table] = max(self._newest.get(table, 0), modified)
@@ -89,11 +88,11 @@ class RegistryAudit:
             self._problems.append(f"row {raw!r} was created at {created}, changed at {modified}")
 
     def problems(self) -> list[str]:
-        """Return one sentence for each thing that is wrong."""
+        """Return a message for each inconsistency."""
         found = list(self._problems)
         if self._derived != self._wanted:
             odd = sorted(self._derived ^ self._wanted)
-            found.append(f"derived rows of the registry do not agree with it: {odd[:3]!r}")
+            found.append(f"derived catalog rows are inconsistent: {odd[:3]!r}")
         found += [
             f"service {raw!r} is on a node that does not exist"
             for raw in sorted(self._services)
@@ -103,16 +102,16 @@ class RegistryAudit:
             if fold(check.node) not in self._nodes:
                 found.append(f"check {raw!r} is on a node that does not exist")
             if check.service_id and fold(check.node, check.service_id) not in self._services:
-                found.append(f"check {raw!r} is of a service that does not exist")
+                found.append(f"check {raw!r} belongs to a service that does not exist")
         for name, newest in sorted(self._newest.items()):
             index = self._indexes.get(fold(name), 0)
             if not newest <= index <= self._meta.data_index:
-                found.append(f"index {name!r} is {index}, the newest row is of {newest}")
+                found.append(f"index {name!r} is {index}, but the newest row has index {newest}")
         return found + self._held_by_critical()
 
     def _held_by_critical(self) -> list[str]:
         return [
-            f"session {session.session_id} goes on although check {name!r} is critical"
+            f"session {session.session_id} still exists although check {name!r} is critical"
             for session, _ in self._bound
             for name in (*session.node_checks, *(name for name, _ in session.service_checks))
             if (check := self._checks.get(fold(session.node, name))) is not None

@@ -1,4 +1,4 @@
-"""Whether everything in a store agrees with everything else."""
+"""A consistency check of all tables, counters and hashes in a store."""
 
 from __future__ import annotations
 
@@ -73,9 +73,9 @@ _REGISTRY = frozenset({NODES, SERVICES, CHECKS, INDEXES, BY_NAME, BY_SERVICE, BO
 
 
 def check(store: Store) -> list[str]:
-    """Read everything and return one sentence for each thing that is wrong; empty when sound.
+    """Scan the whole store and return a message for each inconsistency.
 
-    Takes a few microseconds per row, and holds the caller for that long. Nothing is changed.
+    This takes a few microseconds per row and changes nothing.
     """
     audit = _Audit(store.meta)
     try:
@@ -89,12 +89,14 @@ def check(store: Store) -> list[str]:
     audit.totals()
     known = store.digest_at(store.applied_index)
     if known is not None and known != store.digest:
-        audit.problems.append(f"digest_at says {known} for the applied index, not {store.digest}")
+        audit.problems.append(
+            f"digest_at returns {known} for the applied index, not {store.digest}"
+        )
     return audit.problems
 
 
 class _Audit:
-    """Gathers what a walk over all rows shows."""
+    """Collects rows during a full scan and checks them against each other."""
 
     def __init__(self, meta: Meta) -> None:
         self.meta = meta
@@ -128,7 +130,7 @@ class _Audit:
             return
         table = raw[:1]
         if table not in self._rows:
-            self.problems.append(f"row {raw!r} is of no known table")
+            self.problems.append(f"row {raw!r} belongs to an unknown table")
             return
         self._rows[table] += 1
         if table in MARKED:
@@ -173,7 +175,7 @@ class _Audit:
             self._registry.row(raw, record)
         elif table == RESTORE:
             self._restore[raw] = record
-        elif table != ACL:  # of those rows, only the mark can be checked
+        elif table != ACL:  # ACL rows are opaque, so only their mark is checked
             index, ordered = decode_order_key(raw)
             (self._order if table == TOMBSTONE_ORDER else self._delay_order)[ordered] = index
 
@@ -199,7 +201,7 @@ class _Audit:
         self._registry.session(session)
         if not 0 < session.create_index <= session.modify_index <= self.meta.session_index:
             self.problems.append(
-                f"session {session.session_id} was made at {session.create_index}, the last one "
+                f"session {session.session_id} was created at {session.create_index}, the last one "
                 f"at {self.meta.session_index}"
             )
 
@@ -253,18 +255,18 @@ class _Audit:
             ("changes", meta.history_rows, self._rows[CHANGES]),
         ):
             if expected != found:
-                self.problems.append(f"{found} {name} where {expected} should be")
+                self.problems.append(f"found {found} {name}, expected {expected}")
         head = read_note(self._restore.get, HEAD_KEY)
         done = read_note(self._restore.get, DONE_KEY)
         pieces = sum(raw.startswith(PIECES) for raw in self._restore)
         if pieces != (head.number if head is not None else 0):
-            self.problems.append(f"{pieces} pieces of a restore are not what is noted: {head}")
+            self.problems.append(f"{pieces} staged pieces do not match the restore's record {head}")
         if done is not None and not 0 < done.number <= meta.kv_index:
             self.problems.append(f"the last restore was at {done.number}, after the last change")
         if self._order != self._tombstones:
-            self.problems.append("the tombstones' order does not agree with the tombstones")
+            self.problems.append("the tombstone order table does not agree with the tombstones")
         if self._delay_order != self._delays:
-            self.problems.append("the lock-delays' order does not agree with the lock-delays")
+            self.problems.append("the lock-delay order table does not agree with the lock-delays")
         if self._changes != self._revisions:
             self.problems.append("the changes by key do not agree with the changes")
         if self._change_bytes != meta.history_bytes:
@@ -274,14 +276,14 @@ class _Audit:
         if self._ttls != self._timed:
             self.problems.append("the list of keys that expire does not agree with the keys")
         if self._once_order != self._once:
-            self.problems.append("the idempotency keys' order does not agree with them")
+            self.problems.append("the idempotency order table does not agree with the keys")
         count, floor = self._once_count
         if count != len(self._once) or min(self._once.values(), default=floor) < floor:
             self.problems.append(
                 f"{len(self._once)} idempotency keys where {count} should be, none below {floor}"
             )
         if self._held != self._locked:
-            self.problems.append("what sessions hold does not agree with the keys' locks")
+            self.problems.append("the table of lock holders does not agree with the keys")
         for session_id, key in sorted(self._locked):
             if session_id not in self._sessions:
                 self.problems.append(f"key {key!r} is held by {session_id}, which does not exist")

@@ -1,4 +1,4 @@
-"""Engines to run the same laws over."""
+"""Fixtures that run each test against both engines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SMALL = Config(write_buffer_bytes=256 * 1024, block_cache_bytes=1024 * 1024)
 
 @pytest.fixture(params=["memory", pytest.param("rocks", marks=pytest.mark.slow)])
 def new_engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[[], Engine]]:
-    """Makes empty engines of one kind, and closes them."""
+    """A factory for empty engines of one kind, which are closed after the test."""
     made: list[Engine] = []
 
     def make() -> Engine:

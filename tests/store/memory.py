@@ -1,7 +1,7 @@
-"""The engine contract in memory: for tests and for simulation.
+"""An in-memory storage engine for tests and the simulator.
 
-``MemoryEngineFactory`` also models the disk under an engine, so that a simulated crash can lose what
-was not flushed: a suffix of the batches, as the contract allows and RocksDB does.
+``MemoryEngineFactory`` also models the disk, so that a simulated crash can lose a suffix of the
+unflushed batches, as RocksDB can.
 """
 
 from __future__ import annotations
@@ -17,12 +17,11 @@ from kvnode.store.engine import Prepared, Rows, Write
 
 
 class MemoryDisk:
-    """What would be on the disk: a durable map, and the batches written since the last flush."""
+    """A simulated disk: a durable map, and the batches written since the last flush."""
 
     __slots__ = ("durable", "unsynced")
 
     def __init__(self) -> None:
-        """Start empty."""
         self.durable: dict[bytes, bytes] = {}
         self.unsynced: list[Sequence[Write]] = []
 
@@ -47,7 +46,7 @@ def _apply(target: dict[bytes, bytes], batch: Sequence[Write]) -> None:
 
 
 class MemorySnapshot:
-    """A copy of the rows of one moment; copying shares keys and values."""
+    """A shallow copy of an engine's rows."""
 
     __slots__ = ("_keys", "_rows")
 
@@ -68,24 +67,23 @@ class MemorySnapshot:
         yield from reversed(rows) if reverse else rows
 
     def close(self) -> None:
-        """Forget the rows."""
+        """Release the rows."""
         self._rows, self._keys = [], []
 
 
 class PreparedRows:
-    """A batch that is held ready."""
+    """A batch that is staged but not committed."""
 
     def __init__(self, rows: list[Write]) -> None:
-        """Keep it."""
         self.rows = rows
 
     def close(self) -> None:
-        """Forget it."""
+        """Discard the rows."""
         self.rows = []
 
 
 def taken(batch: Iterable[Write]) -> Steps[list[Write]]:
-    """Take rows one in a step: they may be computed meanwhile."""
+    """Collect a possibly lazy batch, one row per step."""
     rows = []
     for row in batch:
         rows.append(row)
@@ -99,7 +97,9 @@ class MemoryEngine:
     __slots__ = ("_closed", "_disk", "_rows", "get")
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
-        """Start with what ``disk`` holds; without one, empty, and nothing is kept for a crash."""
+        """Load the contents of ``disk``. Without a disk, the engine is empty and nothing survives a
+        crash.
+        """
         self._disk = disk
         self._rows: SortedDict = SortedDict(disk.durable if disk is not None else {})
         self._closed = False
@@ -121,18 +121,18 @@ class MemoryEngine:
             self._disk.unsynced.append(batch)
 
     def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
-        """Apply a large batch, after a job in which others see nothing of it."""
+        """Apply a large batch after a simulated worker job, during which it is invisible."""
         yield lambda: None
         self.write([*(prepared.rows if isinstance(prepared, PreparedRows) else ()), *batch])
 
     def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
-        """Keep a copy, after a job."""
+        """Stage a copy of the batch after a simulated worker job."""
         rows = yield from taken(batch)
         yield lambda: None
         return PreparedRows(rows)
 
     def note_empty(self, start: bytes, stop: bytes) -> None:
-        """See that it is true: RocksDB's engine would lose what is there."""
+        """Assert that the range is empty, because the RocksDB engine would delete any remaining rows."""
         left = list(self._rows.irange(start, stop, inclusive=(True, False)))
         assert not left, f"{left[:3]} are not deleted"
 
@@ -146,7 +146,7 @@ class MemoryEngine:
         return MemorySnapshot(self._rows)
 
     def close(self) -> None:
-        """Refuse further writes."""
+        """Reject further writes."""
         self._closed = True
 
 
@@ -156,26 +156,25 @@ class MemoryEngineFactory:
     __slots__ = ("_current", "_next")
 
     def __init__(self) -> None:
-        """Start with an empty directory."""
         self._current = MemoryDisk()
         self._next: MemoryDisk | None = None
 
     def open_current(self) -> MemoryEngine:
-        """Open what the current disk holds; batches not flushed are still there."""
+        """Open the current generation, including its unflushed batches."""
         self._current.flush()
         self._next = None
         return MemoryEngine(self._current)
 
     def create_next(self) -> MemoryEngine:
-        """Create an empty engine beside the current one."""
+        """Create an empty engine alongside the current one."""
         self._next = MemoryDisk()
         return MemoryEngine(self._next)
 
     def switch_to_next(self) -> None:
-        """Make the one from ``create_next`` current.
+        """Make the engine from ``create_next`` current.
 
         Raises:
-            InvariantBroken: There is none, or it was not flushed.
+            InvariantBroken: No such engine exists, or it was not flushed.
         """
         if self._next is None or self._next.unsynced:
             raise InvariantBroken("the next generation of the state is missing or not flushed")
@@ -186,8 +185,6 @@ class MemoryEngineFactory:
         return len(self._current.unsynced)
 
     def crash(self, keep: int = 0) -> None:
-        """Lose every batch that was not flushed but the first ``keep``. Engines opened before must
-        not be used again.
-        """
+        """Lose all unflushed batches except the first ``keep``. Open engines must not be used again."""
         self._current.crash(keep)
         self._next = None

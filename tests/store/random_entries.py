@@ -1,4 +1,4 @@
-"""Random entries of every kind whose work grows with the data, over few names, so that they meet."""
+"""Random logs of the commands whose work grows with the data. Few names are used, so that they collide."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NODES = ["n1", "N2"]
 
 
 def entries(seed: int, count: int, level: int = 0) -> list[tuple[int, Command | None]]:
-    """Return a log from index 1 on, at a feature level."""
+    """Return a random log for a feature level, starting at index 1."""
     rng = random.Random(seed)
     first: list[Command | None] = [TrimHistory(0, True, rng.choice((300, 3000, 1 << 20)))]
     first += [RaiseLevel(level)] if level else []

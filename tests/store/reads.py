@@ -1,4 +1,4 @@
-"""What lies in a store, read in one go. The simulator asks the released version's store as well."""
+"""Helpers that read a store synchronously. The simulator also uses them on the released version's store."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def list_held(store: Store, session_id: str) -> list[bytes]:
 
 
 def list_tombstones(store: Store) -> list[tuple[bytes, int, bool]]:
-    """All tombstones as key or prefix, index, whether it is a tree's; in byte order of the first."""
+    """All tombstones as (key or prefix, index, is a tree), sorted by key."""
     return sorted(
         (raw[1:], decode_tombstone(raw, record), table == TREE_TOMBSTONES)
         for table in (TOMBSTONES, TREE_TOMBSTONES)
@@ -63,7 +63,7 @@ def list_tombstones(store: Store) -> list[tuple[bytes, int, bool]]:
 def read_page(
     store: Store, prefix: bytes, separator: bytes = b"", page: Page | None = None, room: int = 10**6
 ) -> tuple[list[bytes], bytes | None]:
-    """The names of a page, at most ``room``, and after which one to go on."""
+    """Return up to ``room`` names of a page, and the cursor for the next page."""
     view = store.view()
     walk = view.page(prefix, separator, page or Page())
     found: list[bytes] = []
@@ -81,7 +81,7 @@ def read_page(
 
 
 def cut_names(keys: Iterable[bytes], prefix: bytes, separator: bytes) -> list[bytes]:
-    """What a list of names is by definition: each key cut, duplicates dropped, in byte order."""
+    """The reference implementation of a key listing: truncate each key, remove duplicates and sort."""
     names: dict[bytes, None] = {}
     for key in sorted(key for key in keys if key.startswith(prefix)):
         at = key.find(separator, len(prefix)) if separator else -1

@@ -1,4 +1,4 @@
-"""Restores for tests: rows of another history, staged and carried out."""
+"""Helpers that build, stage and apply restores."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The self-check finds every kind of damage that it claims to find."""
+"""The consistency check detects every kind of corruption that it covers."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ def sound() -> tuple[MemoryEngine, Store]:
     [
         ((b"ka", None), "keys"),
         ((b"kz", b"short"), "mark"),
-        ((b"zz", b""), "no known table"),
+        ((b"zz", b""), "unknown table"),
         ((b"gb", None), "order"),
         ((b"gb", encode_tombstone(b"gb", 99)), "last one from 5"),
         ((order_key(3, b"gb"), None), "order"),
         ((order_key(4, b"ga"), b""), "order"),
         ((b"tt/", None), "trees"),
         ((b"s" + A.encode(), None), "which does not exist"),
-        ((b"s" + A.encode(), None), "sessions where 1 should be"),
+        ((b"s" + A.encode(), None), "sessions, expected 1"),
         ((b"h" + A.encode() + b"l", None), "hold"),
         ((b"h" + A.encode() + b"a", b""), "hold"),
         ((b"dd", None), "lock-delays"),
@@ -67,13 +67,13 @@ def sound() -> tuple[MemoryEngine, Store]:
         ((META_KEY, encode_meta(Meta(9, 5, 5, 1, 1))), "meta"),
     ],
 )
-def test_each_kind_of_damage_is_found(row: tuple[bytes, bytes | None], found: str) -> None:
+def test_each_kind_of_corruption_is_detected(row: tuple[bytes, bytes | None], found: str) -> None:
     engine, store = sound()
     engine.write([row])
     assert any(found in problem for problem in check(store)), check(store)
 
 
-def test_every_changed_byte_of_a_record_is_found() -> None:
+def test_every_changed_byte_of_a_record_is_detected() -> None:
     engine, store = sound()
     for key, value in list(engine.scan(b"", None)):
         for at in range(len(value)):

@@ -1,4 +1,4 @@
-"""The engine contract, over memory and RocksDB alike (``kvnode.store.engine``)."""
+"""Contract tests of ``kvnode.store.engine``, run against the in-memory engine and RocksDB."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.store.memory import MemoryEngine
 ROWS = [(b"a", b"1"), (b"a\x00", b"2"), (b"a\xff", b"3"), (b"b", b""), (b"\xff\xff", b"5")]
 
 
-def test_a_missing_key_is_none(engine: Engine) -> None:
+def test_get_returns_none_for_a_missing_key(engine: Engine) -> None:
     assert engine.get(b"nothing") is None
 
 
@@ -37,7 +37,7 @@ def test_writes_of_one_batch_apply_in_order(engine: Engine) -> None:
 
 
 def large(number: int) -> dict[bytes, bytes | None]:
-    """A batch over all of what another one wrote."""
+    """Return a large batch that overwrites the keys of an earlier one."""
     rows: dict[bytes, bytes | None] = {
         b"%c/%05d" % (b"zab"[key % 3], key * 7919 % 3000): b"%d" % number for key in range(3000)
     }
@@ -111,7 +111,7 @@ def test_a_scan_can_be_closed_before_its_end_and_the_engine_written_again(engine
     assert engine.get(b"a") is None
 
 
-def test_a_snapshot_shows_its_moment_whatever_is_written_later(engine: Engine) -> None:
+def test_snapshot_is_unaffected_by_later_writes(engine: Engine) -> None:
     engine.write(ROWS)
     snapshot = engine.snapshot()
     engine.write([(b"a", b"changed"), (b"b", None), (b"new", b"1")])
@@ -122,7 +122,7 @@ def test_a_snapshot_shows_its_moment_whatever_is_written_later(engine: Engine) -
 
 
 def test_a_snapshot_is_read_in_another_thread_while_the_engine_is_written(engine: Engine) -> None:
-    """``engine.EngineSnapshot``: that is what it is for; RocksDB objects could be bound to a thread."""
+    """``EngineSnapshot`` promises this, and RocksDB objects could be bound to a thread."""
     rows = [(b"%05d" % i, b"old") for i in range(2000)]
     engine.write(rows)
     snapshot = engine.snapshot()
@@ -136,7 +136,7 @@ def test_a_snapshot_is_read_in_another_thread_while_the_engine_is_written(engine
     snapshot.close()
 
 
-def test_flush_in_another_thread_beside_writes_loses_nothing(engine: Engine) -> None:
+def test_flush_concurrent_with_writes_loses_nothing(engine: Engine) -> None:
     stop = threading.Event()
     failures: list[MustStop] = []
 
@@ -157,14 +157,14 @@ def test_flush_in_another_thread_beside_writes_loses_nothing(engine: Engine) -> 
     assert sum(1 for _ in engine.scan(b"", None)) == 300
 
 
-def test_close_is_idempotent_and_a_closed_engine_is_not_written(engine: Engine) -> None:
+def test_close_is_idempotent_and_a_closed_engine_rejects_writes(engine: Engine) -> None:
     engine.close()
     engine.close()
     with pytest.raises(MustStop):
         engine.write([(b"a", b"1")])
 
 
-def test_close_releases_open_snapshots(engine: Engine) -> None:
+def test_snapshot_can_be_closed_after_its_engine(engine: Engine) -> None:
     engine.write(ROWS)
     snapshot = engine.snapshot()
     engine.close()
@@ -189,7 +189,6 @@ def test_any_batches_give_the_same_rows_as_the_memory_engine(
     start: bytes,
     stop: bytes | None,
 ) -> None:
-    """Two engines, one contract."""
     engine, model = new_engine(), dict[bytes, bytes]()
     memory = MemoryEngine()
     for batch in batches:

@@ -1,4 +1,4 @@
-"""The memory engine's model of a crash; its engine contract is covered by ``test_engine``."""
+"""The in-memory engine's crash model. ``test_engine`` covers the engine contract."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from kvnode.store.store import Store
 from tests.store.memory import MemoryEngineFactory
 
 
-def test_a_crash_keeps_what_was_flushed_and_a_prefix_of_the_rest() -> None:
-    """``engine.Engine.write``: never a later batch without an earlier one."""
+def test_crash_preserves_flushed_batches_and_a_prefix_of_the_rest() -> None:
+    """``Engine.write`` promises that a batch never survives without the earlier ones."""
     factory = MemoryEngineFactory()
     engine = factory.open_current()
     store = Store(engine)
@@ -29,13 +29,13 @@ def test_a_crash_keeps_what_was_flushed_and_a_prefix_of_the_rest() -> None:
 
 
 def test_a_process_crash_loses_nothing() -> None:
-    """Only a machine's crash loses what the operating system holds."""
+    """Only a machine crash loses data in the page cache."""
     factory = MemoryEngineFactory()
     Store(factory.open_current()).apply_batch([(1, KvSet(b"a", b"1"))])
     assert Store(factory.open_current()).applied_index == 1
 
 
-def test_a_switch_of_generations_is_kept_and_an_unfinished_one_forgotten() -> None:
+def test_only_a_completed_generation_switch_survives_a_crash() -> None:
     factory = MemoryEngineFactory()
     Store(factory.open_current()).apply_batch([(1, KvSet(b"a", b"1"))])
     unfinished = factory.create_next()
@@ -50,7 +50,7 @@ def test_a_switch_of_generations_is_kept_and_an_unfinished_one_forgotten() -> No
     assert Store(factory.open_current()).applied_index == 9
 
 
-def test_a_generation_that_was_not_flushed_is_not_switched_to() -> None:
+def test_unflushed_generation_cannot_become_current() -> None:
     factory = MemoryEngineFactory()
     factory.open_current()
     with pytest.raises(InvariantBroken):

@@ -1,4 +1,4 @@
-"""Pages of lists: any size, either direction, cut or not, they add up to the list (over both engines)."""
+"""Pages of any size and direction, with or without a separator, add up to the full listing."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def all_pages(store: Store, prefix: bytes, separator: bytes, page: Page) -> list
         found += names
         if after is None:
             return found
-        assert names, "a page that is followed by another holds something"
+        assert names, "only the last page may be empty"
         page = page._replace(after=after)
 
 
@@ -36,16 +36,16 @@ def tree(store: Store) -> Store:
     return store
 
 
-def test_a_page_ends_where_it_is_told_and_says_where_to_go_on(tree: Store) -> None:
+def test_page_stops_at_the_limit_and_returns_a_cursor(tree: Store) -> None:
     assert read_page(tree, b"a/", b"/", Page(2)) == ([b"a/", b"a/1"], b"a/1")
     assert read_page(tree, b"a/", b"/", Page(2, b"a/1")) == ([b"a/2/", b"a/m/"], b"a/m/")
     assert read_page(tree, b"a/", b"/", Page(2, b"a/m/")) == ([b"a/z"], None)
     assert read_page(tree, b"a/", b"/", Page(1, b"a/m/")) == ([b"a/z"], None), (
-        "nothing is behind it"
+        "the last page has no cursor"
     )
 
 
-def test_backwards(tree: Store) -> None:
+def test_reverse_pages_are_in_descending_order(tree: Store) -> None:
     assert read_page(tree, b"a/", b"/", Page(2, reverse=True)) == ([b"a/z", b"a/m/"], b"a/m/")
     assert read_page(tree, b"a/", b"/", Page(9, b"a/m/", True)) == ([b"a/2/", b"a/1", b"a/"], None)
     assert read_page(tree, b"", b"", Page(2, reverse=True)) == ([b"\xff\xff", b"\xff"], b"\xff")
@@ -59,12 +59,12 @@ def test_a_range_does_not_depend_on_the_direction(tree: Store) -> None:
     assert read_page(tree, b"b", b"", Page(end=b"a"))[0] == []
 
 
-def test_a_page_without_room_ends_before_what_does_not_fit(tree: Store) -> None:
+def test_page_ends_before_the_first_name_that_does_not_fit(tree: Store) -> None:
     assert read_page(tree, b"a/", b"/", None, 2) == ([b"a/", b"a/1"], b"a/1")
     assert read_page(tree, b"a/", b"/", None, 0) == ([], None)
 
 
-def test_nothing_there_is_an_empty_page(store: Store) -> None:
+def test_empty_store_returns_an_empty_page(store: Store) -> None:
     assert read_page(store, b"", b"", Page(5)) == ([], None)
     assert read_page(store, b"x", b"/", Page(5, b"y", True)) == ([], None)
 

@@ -1,4 +1,4 @@
-"""A deletion that was prepared leaves the same bytes as one that was not, whatever came between (RC-28)."""
+"""A precomputed delete writes the same bytes as a normal one, regardless of intervening entries (RC-28)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.backup.archive.load import KEY_BYTES_MAX
 from kvnode.scheduling.steps import FREED, finish
-from kvnode.store import precompute as prepared_module
+from kvnode.store import precompute as precompute_module
 from kvnode.store import store as store_module
 from kvnode.store.commands import kv
 from kvnode.store.commands.base import Command
@@ -31,26 +31,26 @@ from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries
 from tests.store.restores import HOLDER
-from tests.store.test_steps import Entries, at_once, listening, rows
+from tests.store.test_steps import Entries, apply_without_pauses, listening, rows
 
 
-def preparable(command: Command | None) -> Command | None:
-    """Return what can be prepared of a command, or None."""
+def precomputable(command: Command | None) -> Command | None:
+    """Return the part of a command that can be precomputed, or None."""
     return None if command is None else next(iter(parts_of(command)), None)
 
 
 @pytest.fixture
 def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """Whether each prepared deletion was of use."""
-    monkeypatch.setattr(prepared_module, "_SLACK", 100)
-    monkeypatch.setattr(prepared_module, "_ROWS_AT_ONCE", 7)
+    """Records whether each precomputed tree delete was used."""
+    monkeypatch.setattr(precompute_module, "_SLACK", 100)
+    monkeypatch.setattr(precompute_module, "_ROWS_PER_STEP", 7)
     monkeypatch.setattr(kv, "MANY", 1)
     return noting(monkeypatch, PreparedTree)
 
 
 @pytest.fixture
 def used_commands(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """The same of all others."""
+    """Records whether each other precomputed command was used."""
     return noting(monkeypatch, PreparedCommand)
 
 
@@ -61,14 +61,14 @@ def noting(monkeypatch: pytest.MonkeyPatch, kind: type[PreparedEntry]) -> list[b
     return found
 
 
-def test_whatever_comes_between_the_engine_holds_the_same_bytes(
+def test_precomputation_writes_the_same_bytes_despite_intervening_entries(
     used: list[bool], used_commands: list[bool]
 ) -> None:
     for seed in range(40):
         log = entries(seed, 250)
-        expected, expected_heard, expected_results = at_once(log, random.Random(seed))
+        expected, expected_heard, expected_results = apply_without_pauses(log, random.Random(seed))
         store, heard = listening(MemoryEngine())
-        results = apply_prepared(store, log, random.Random(seed))
+        results = apply_precomputed(store, log, random.Random(seed))
         assert results == expected_results
         assert rows(store) == rows(expected)
         assert {repr(change) for change in heard} == {repr(change) for change in expected_heard}
@@ -77,15 +77,15 @@ def test_whatever_comes_between_the_engine_holds_the_same_bytes(
     assert used.count(True) > 50
 
 
-def apply_prepared(store: Store, log: Entries, rng: random.Random) -> list[Result]:
-    """Apply a log; prepare each large command a while before, and do some of that in between."""
+def apply_precomputed(store: Store, log: Entries, rng: random.Random) -> list[Result]:
+    """Apply a log, precomputing each large command partly during the preceding entries."""
     results: list[Result] = []
-    large = [index for index, command in log if preparable(command) is not None]
+    large = [index for index, command in log if precomputable(command) is not None]
     while len(results) < len(log):
         start = len(results)
         at = next((index for index in large if index > start), 0)
         if at and store.prepared is None and at - start < rng.randrange(1, 20):
-            command = preparable(log[at - 1][1])
+            command = precomputable(log[at - 1][1])
             assert command is not None
             store.prepare(command, at)
         stop = start + rng.choice((1, 2, 30))
@@ -98,10 +98,10 @@ def apply_prepared(store: Store, log: Entries, rng: random.Random) -> list[Resul
     return results
 
 
-def test_a_transaction_may_do_anything_around_its_prepared_tree(
+def test_transaction_with_a_precomputed_tree_writes_the_same_bytes(
     used: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also fail, write there again, delete it twice, or write more than the history has room for."""
+    """The transaction may fail, write under the tree, delete it twice or overflow the history."""
     spoilt: list[bool] = []
     real = PreparedEntry.is_spoilt
     monkeypatch.setattr(
@@ -153,10 +153,10 @@ def around_a_tree(rng: random.Random) -> Entries:
 
 
 @pytest.mark.parametrize("limit", [1 << 20, 1000])
-def test_both_engines_take_in_what_was_prepared(
+def test_both_engines_commit_precomputed_rows(
     new_engine: Callable[[], Engine], used: list[bool], limit: int
 ) -> None:
-    """With its history, and without where that has no room."""
+    """The history either fits or overflows."""
     log: Entries = [(1, TrimHistory(0, True, limit))]
     log += [(index, KvSet(b"big/%03d" % (index % 300), b"%d" % index)) for index in range(2, 500)]
     log += [(500, KvDeleteTree(b"big/")), (501, KvSet(b"big/1", b""))]
@@ -173,8 +173,8 @@ def test_both_engines_take_in_what_was_prepared(
     assert store.prepared is None
 
 
-def test_a_trim_of_the_history_does_not_undo_the_preparation(used: list[bool]) -> None:
-    """Nor do others' transactions: a busy cluster has thousands of rows in a batch."""
+def test_history_trim_does_not_discard_the_precomputation(used: list[bool]) -> None:
+    """Neither do unrelated transactions, although a busy cluster has thousands of rows per batch."""
     store = Store(MemoryEngine())
     store.apply_batch([(index, KvSet(b"big/%d" % index, b"")) for index in range(1, 1101)])
     finish(store.prepare(KvDeleteTree(b"big/"), 1103).steps)
@@ -186,7 +186,7 @@ def test_a_trim_of_the_history_does_not_undo_the_preparation(used: list[bool]) -
 
 
 @pytest.mark.parametrize("recording", [True, False])
-def test_the_history_may_be_switched_meanwhile(recording: bool) -> None:
+def test_history_can_be_toggled_during_precomputation(recording: bool) -> None:
     log: Entries = [(1, TrimHistory(0, recording))]
     log += [(index, KvSet(b"big/%d" % index, b"")) for index in range(2, 50)]
     switched: Entries = [(50, TrimHistory(0, not recording)), (51, KvSet(b"big/2", b"new"))]
@@ -201,14 +201,16 @@ def test_the_history_may_be_switched_meanwhile(recording: bool) -> None:
     assert check(store) == []
 
 
-def test_the_longest_name_is_allowed_for() -> None:
-    """Only so much is uncertain about whether a history has room."""
-    longest = prepared_module._history_bytes(KV + bytes(KEY_BYTES_MAX), b"")
-    assert longest < prepared_module._SLACK
+def test_slack_covers_the_longest_key() -> None:
+    """The slack is the margin of error in deciding whether the history overflows."""
+    longest = precompute_module._history_bytes(KV + bytes(KEY_BYTES_MAX), b"")
+    assert longest < precompute_module._SLACK
 
 
-def test_what_changes_too_much_is_not_prepared(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(prepared_module, "CHANGED_MAX", 3)
+def test_precomputation_is_discarded_after_too_many_changes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(precompute_module, "CHANGED_MAX", 3)
     store = Store(MemoryEngine())
     store.apply_batch([(1, KvSet(b"a", b""))])
     store.prepare(KvDeleteTree(b""), 100)
@@ -222,7 +224,9 @@ def test_what_changes_too_much_is_not_prepared(monkeypatch: pytest.MonkeyPatch) 
     assert store.prepared is None
 
 
-def test_another_entry_in_its_place_ends_it(new_engine: Callable[[], Engine]) -> None:
+def test_different_entry_at_the_same_index_discards_the_precomputation(
+    new_engine: Callable[[], Engine],
+) -> None:
     store = Store(new_engine())
     store.apply_batch([(1, KvSet(b"a", b""))])
     finish(store.prepare(KvDeleteTree(b""), 2).steps)
@@ -248,7 +252,9 @@ CHECK = Check("n", "c", "c", "passing", type="ttl", is_local=True)
     ],
     ids=["critical", "check", "node", "registration", "as planned"],
 )
-def test_the_end_of_a_session_may_come_in_another_way_than_planned(entry: Command) -> None:
+def test_session_can_be_destroyed_by_another_command_than_the_precomputed_one(
+    entry: Command,
+) -> None:
     log: Entries = [
         (1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,))),
         (2, SessionCreate(HOLDER, "", "n", 10**9, RELEASE, "", 0, ("c",), (), checked=True)),
@@ -265,8 +271,8 @@ def test_the_end_of_a_session_may_come_in_another_way_than_planned(entry: Comman
     assert check(store) == []
 
 
-def test_nothing_of_a_former_state_is_used() -> None:
-    """A snapshot, or a restore, may take the store's place before the entry comes."""
+def test_replacing_the_engine_discards_the_precomputation() -> None:
+    """A snapshot or restore can replace the state before the entry is applied."""
     store, other = Store(MemoryEngine()), Store(MemoryEngine())
     store.apply_batch([(1, KvSet(b"big/old", b"")), (2, KvSet(b"big/both", b"before"))])
     other.apply_batch([(index, KvSet(b"big/both", b"%d" % index)) for index in range(1, 10)])
@@ -277,7 +283,7 @@ def test_nothing_of_a_former_state_is_used() -> None:
     assert check(store) == []
 
 
-def test_the_entry_that_removes_a_node_neither_walks_nor_frees_all_that_was_read(
+def test_precomputed_node_removal_neither_scans_nor_frees_its_read_set_when_applied(
     monkeypatch: pytest.MonkeyPatch, used_commands: list[bool]
 ) -> None:
     store, node = Store(MemoryEngine()), Node("", "n", "10.0.0.1")
@@ -287,8 +293,8 @@ def test_the_entry_that_removes_a_node_neither_walks_nor_frees_all_that_was_read
     assert isinstance(prepared, PreparedCommand)
     finish(prepared.steps)
     store.apply_batch([(1001, KvSet(b"other", b""))])
-    search = Mock(wraps=prepared_module.bisect_left)
-    monkeypatch.setattr(prepared_module, "bisect_left", search)
+    search = Mock(wraps=precompute_module.bisect_left)
+    monkeypatch.setattr(precompute_module, "bisect_left", search)
     finish(store.applying([(1002, Deregister("n"))]))
     assert (used_commands, search.call_count) == ([True], 0)
 

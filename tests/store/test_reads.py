@@ -1,4 +1,4 @@
-"""Lists, rolled-up names and the indexes of reads."""
+"""Key listings, separators, and the indexes that reads report."""
 
 from __future__ import annotations
 
@@ -93,15 +93,15 @@ def test_a_list_shows_no_tombstone_and_no_other_table(store: Store) -> None:
         ([], b"", b"/", []),
     ],
 )
-def test_keys_are_cut_after_the_first_separator_behind_the_prefix(
+def test_keys_are_truncated_at_the_first_separator_after_the_prefix(
     store: Store, keys: list[bytes], prefix: bytes, separator: bytes, expected: list[bytes]
 ) -> None:
     names(store, *keys)
     assert read_page(store, prefix, separator)[0] == expected
 
 
-def test_a_large_subtree_is_jumped_over_and_not_read() -> None:
-    """A list of directories must not cost what lies in them."""
+def test_large_subtree_is_skipped_without_being_read() -> None:
+    """The cost of listing directories must not depend on their contents."""
     engine = MemoryEngine()
     store = Store(engine)
     names(store, *(b"%d/%05d" % (d, i) for d in range(3) for i in range(5000)))
@@ -141,10 +141,9 @@ small = st.binary(max_size=4).map(lambda b: bytes(b"ab/\xff"[x % 4] for x in b))
     separator=st.sampled_from([b"/", b"a", b"b/", b"\xff", b"//"]),
     page=st.integers(1, 4),
 )
-def test_rolled_up_names_and_their_pages_agree_with_the_definition(
+def test_truncated_names_and_their_pages_match_the_reference_implementation(
     keys: set[bytes], prefix: bytes, separator: bytes, page: int
 ) -> None:
-    """Each key cut, duplicates dropped, in byte order; pages put together give the same."""
     store = Store(MemoryEngine())
     names(store, *sorted(keys))
     expected = cut_names(keys, prefix, separator)
@@ -161,7 +160,7 @@ def test_rolled_up_names_and_their_pages_agree_with_the_definition(
 # --- indexes
 
 
-def test_an_empty_store_has_index_0_inside(store: Store) -> None:
+def test_empty_store_has_index_zero(store: Store) -> None:
     assert (store.kv_index(), prefix_index(store, b""), prefix_index(store, b"a")) == (0, 0, 0)
 
 
@@ -178,18 +177,18 @@ def test_a_prefix_index_is_the_highest_modify_index_below(store: Store) -> None:
     assert prefix_index(store, b"") == 5
 
 
-def test_a_prefix_with_nothing_ever_below_has_the_tables_index(store: Store) -> None:
+def test_unused_prefix_reports_the_table_index(store: Store) -> None:
     names(store, b"a/x", b"b")
     assert prefix_index(store, b"c/") == 2
 
 
-def test_tombstones_below_a_prefix_hold_its_index(store: Store) -> None:
-    """A prefix index cannot fall back by a deletion."""
+def test_tombstones_count_toward_the_prefix_index(store: Store) -> None:
+    """A delete must not lower the index of a prefix."""
     names(store, b"a/x", b"a/y", b"b")
     fill(store, KvDelete(b"a/y"), KvSet(b"b", b"2"))
     assert prefix_index(store, b"a/") == 4
     fill(store, KvDelete(b"a/x"), KvSet(b"b", b"3"))
-    assert prefix_index(store, b"a/") == 6, "nothing is left there, but something was"
+    assert prefix_index(store, b"a/") == 6, "only tombstones remain"
     assert prefix_index(store, b"a") == 6
 
 
@@ -198,11 +197,11 @@ def test_a_deleted_tree_moves_the_index_of_its_prefix_and_of_shorter_ones(store:
     fill(store, KvDeleteTree(b"a/b/"), KvSet(b"c", b"2"))
     assert prefix_index(store, b"a/b/") == 5
     assert prefix_index(store, b"a/") == 5
-    assert prefix_index(store, b"a/b/x") == 6, "no tombstone starts with it: the table's"
+    assert prefix_index(store, b"a/b/x") == 6, "without tombstones, the table index applies"
 
 
-def test_an_index_under_a_deleted_tree_does_not_fall_back(store: Store) -> None:
-    """RC-64, beyond Consul: ``view.prefix_index`` tells the story."""
+def test_index_under_a_deleted_tree_does_not_decrease(store: Store) -> None:
+    """This is stricter than Consul (RC-64). See the example in ``view.prefix_index``."""
     names(store, b"a/b/old", b"c")
     fill(store, KvDelete(b"a/b/old"), KvSet(b"a/b/new", b"1"))
     assert prefix_index(store, b"a/b/") == 4
@@ -210,7 +209,7 @@ def test_an_index_under_a_deleted_tree_does_not_fall_back(store: Store) -> None:
     assert prefix_index(store, b"a/b/") == 5
 
 
-def test_after_reaping_a_prefix_index_may_go_back(store: Store) -> None:
+def test_prefix_index_can_decrease_after_a_reap(store: Store) -> None:
     names(store, b"a/x", b"a/y")
     fill(store, KvDelete(b"a/y"), ReapTombstones(3))
     assert prefix_index(store, b"a/") == 1

@@ -18,7 +18,7 @@ from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries
 from tests.store.restores import acl_row, apply, catalog_row, key_row, pieces, session_row
-from tests.store.test_precompute import preparable
+from tests.store.test_precompute import precomputable
 
 HIGH = 10**9
 MEMBER = Register(
@@ -71,7 +71,7 @@ def test_catalog_rows_without_a_header_are_rejected() -> None:
 
 
 @pytest.mark.parametrize("prepared", range(5))
-def test_the_result_does_not_depend_on_how_much_was_prepared(prepared: int) -> None:
+def test_result_does_not_depend_on_how_many_pieces_were_written_early(prepared: int) -> None:
     store = with_member()
     rows = [
         header_row(HIGH),
@@ -105,7 +105,7 @@ def test_an_index_offset_acts_like_a_longer_log(seed: int) -> None:
     store, rng = Store(engine), random.Random(seed)
     for (_, command), result in zip(log[start:], results, strict=True):
         index = store.applied_index + 1
-        if (part := preparable(command)) is not None and rng.random() < 0.7:
+        if (part := precomputable(command)) is not None and rng.random() < 0.7:
             finish(store.prepare(part, index).steps)
         assert store.apply_batch([(index, command)]) == [result]
     assert (store.data_index, store.digest) == (expected.applied_index, expected.digest)

@@ -1,4 +1,4 @@
-"""Dump and load: round trips, while the store is written, and everything that can be wrong (RC-36)."""
+"""Dumping and loading snapshots: round trips, concurrent writes and corruption (RC-36)."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def rows_of(engine: Engine) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("keys", [0, 1, 300])
-def test_a_loaded_store_is_the_dumped_one(new_engine: Callable[[], Engine], keys: int) -> None:
+def test_loaded_store_equals_the_dumped_one(new_engine: Callable[[], Engine], keys: int) -> None:
     source = filled(new_engine(), keys)
     target = new_engine()
     meta = load(target, chunks_of(source))
@@ -71,10 +71,10 @@ def test_a_store_that_never_applied_anything_round_trips(new_engine: Callable[[]
     assert Store(target).applied_index == 0
 
 
-def test_a_dump_is_of_its_moment_while_the_store_is_written(
+def test_dump_is_unaffected_by_concurrent_writes(
     new_engine: Callable[[], Engine],
 ) -> None:
-    """Writers are not stopped; the dump is read in another thread, as the replica does."""
+    """The dump is read in another thread, as in the replica."""
     store = filled(new_engine(), 2000)
     expected, meta = rows_of(store.engine), store.meta
     dump = store.dump()
@@ -94,19 +94,19 @@ def test_a_dump_is_of_its_moment_while_the_store_is_written(
     assert rows_of(target) == expected
 
 
-def test_chunks_are_of_about_the_stated_size_and_one_large_row_is_one_chunk() -> None:
+def test_chunks_respect_the_size_limit_and_a_large_row_gets_its_own() -> None:
     store = Store(MemoryEngine())
     commands: list[Command] = [KvSet(b"%04d" % i, bytes(1000)) for i in range(1000)]
     commands.append(KvSet(b"big", bytes(2 * CHUNK_BYTES)))
     store.apply_batch(list(enumerate(commands, 1)))
-    sizes = [len(chunk) for chunk in chunks_of(store)]
-    assert all(size <= CHUNK_BYTES + 2000 for size in sizes[:-2]) or max(sizes) > 2 * CHUNK_BYTES
-    assert sorted(sizes)[-2] <= CHUNK_BYTES + 2000
-    assert len(sizes) >= 5
+    chunks = chunks_of(store)
+    (large,) = [chunk for chunk in chunks if len(chunk) > CHUNK_BYTES + 2000]
+    assert [key for key, _ in read_chunk(large)[1]] == [b"kbig"]
+    assert len(chunks) >= 5
 
 
 def test_loading_writes_small_batches_and_the_applied_index_in_the_last() -> None:
-    """Large batches hold the interpreter; an unfinished load must not look like a store."""
+    """Large batches would hold the GIL, and an unfinished load must not look like a store."""
 
     class Recording(MemoryEngine):
         def __init__(self) -> None:
@@ -125,15 +125,15 @@ def test_loading_writes_small_batches_and_the_applied_index_in_the_last() -> Non
     ) - 1
 
 
-def test_an_engine_that_is_not_empty_is_not_loaded_into(engine: Engine) -> None:
+def test_loading_into_a_non_empty_engine_is_rejected(engine: Engine) -> None:
     source = filled(MemoryEngine())
     engine.write([(b"kx", b"")])
     with pytest.raises(InvariantBroken):
         load(engine, chunks_of(source))
 
 
-def refused(chunks: list[bytes]) -> str:
-    """Load, expect a refusal, and expect that nothing was left that opens as a store."""
+def load_error(chunks: list[bytes]) -> str:
+    """Return the error of a load that must fail without writing a meta record."""
     target = MemoryEngine()
     with pytest.raises(CorruptLog) as caught:
         load(target, chunks)
@@ -146,35 +146,35 @@ def several() -> list[bytes]:
 
 
 @pytest.mark.slow
-def test_any_missing_doubled_or_exchanged_chunk_is_refused() -> None:
+def test_missing_duplicated_or_swapped_chunk_is_rejected() -> None:
     good = several()
     assert len(good) >= 4
     for i in range(len(good)):
-        refused(good[:i] + good[i + 1 :])
-        refused(good[: i + 1] + good[i:])
-    refused([good[1], good[0], *good[2:]])
-    refused([*good[:-2], good[-1], good[-2]])
-    refused([*good, good[0]])
-    refused([])
+        load_error(good[:i] + good[i + 1 :])
+        load_error(good[: i + 1] + good[i:])
+    load_error([good[1], good[0], *good[2:]])
+    load_error([*good[:-2], good[-1], good[-2]])
+    load_error([*good, good[0]])
+    load_error([])
 
 
-def test_any_flipped_bit_is_refused() -> None:
-    """RC-71. Every byte of a small dump, all of it."""
+def test_any_flipped_bit_is_rejected() -> None:
+    """Every byte of a small dump is covered by a check (RC-71)."""
     chunks = chunks_of(filled(MemoryEngine(), 4))
     for number, chunk in enumerate(chunks):
         for at in range(len(chunk)):
             bad = bytearray(chunk)
             bad[at] ^= 0x10
-            refused([*chunks[:number], bytes(bad), *chunks[number + 1 :]])
+            load_error([*chunks[:number], bytes(bad), *chunks[number + 1 :]])
 
 
-def test_a_cut_chunk_is_refused() -> None:
+def test_truncated_chunk_is_rejected() -> None:
     [rows, end] = chunks_of(filled(MemoryEngine(), 3))
     for size in range(len(rows)):
-        refused([rows[:size], end])
+        load_error([rows[:size], end])
     for size in range(len(end)):
-        refused([rows, end[:size]])
-    refused([rows + b"x", end])
+        load_error([rows, end[:size]])
+    load_error([rows + b"x", end])
 
 
 def forged(rows: list[tuple[bytes, bytes]], kind: int = 1) -> bytes:
@@ -182,40 +182,40 @@ def forged(rows: list[tuple[bytes, bytes]], kind: int = 1) -> bytes:
     return HEADER.pack(b"kvs1", kind, len(rows), crc32(body)) + body
 
 
-def test_rows_that_do_not_belong_are_refused_although_the_checksum_is_right() -> None:
+def test_invalid_rows_are_rejected_despite_a_valid_checksum() -> None:
     chunks = chunks_of(filled(MemoryEngine(), 4))
     end = chunks[-1]
     _, rows = read_chunk(chunks[0])
-    assert "unknown table" in refused([forged([*rows, (b"zfuture", b"")]), end])
-    assert "out of order" in refused([forged([rows[1], rows[0], *rows[2:]]), end])
+    assert "unknown table" in load_error([forged([*rows, (b"zfuture", b"")]), end])
+    assert "out of order" in load_error([forged([rows[1], rows[0], *rows[2:]]), end])
     at = next(number for number, (raw, _) in enumerate(rows) if raw.startswith(b"k"))
     exchanged = [*rows[:at], (rows[at][0], rows[at + 1][1]), *rows[at + 1 :]]
-    assert "mark" in refused([forged(exchanged), end])
+    assert "hash" in load_error([forged(exchanged), end])
     at = next(number for number, (raw, _) in enumerate(rows) if raw.startswith(b"r"))
     exchanged = [*rows[:at], (rows[at][0], rows[at + 1][1]), *rows[at + 1 :]]
-    assert "checksum" in refused([forged(exchanged), end])
+    assert "checksum" in load_error([forged(exchanged), end])
     at = next(number for number, (raw, _) in enumerate(rows) if raw.startswith(b"c"))
     longer = [*rows[:at], (rows[at][0], b"9999"), *rows[at + 1 :]]
-    assert "not as long" in refused([forged(longer), end])
-    assert "rows" in refused([forged(rows[1:]), end])
-    assert "form" in refused([chunks[0], forged([], 2)])
-    assert "meta" in refused([chunks[0], forged([(bytes(8), b"nonsense")], 2)])
-    assert "unknown table" in refused([forged([(META_KEY, b"x")]), end])
+    assert "wrong length" in load_error([forged(longer), end])
+    assert "rows" in load_error([forged(rows[1:]), end])
+    assert "unknown format" in load_error([chunks[0], forged([], 2)])
+    assert "meta" in load_error([chunks[0], forged([(bytes(8), b"nonsense")], 2)])
+    assert "unknown table" in load_error([forged([(META_KEY, b"x")]), end])
 
 
-def test_a_wrong_count_or_digest_is_refused() -> None:
+def test_wrong_count_or_digest_is_rejected() -> None:
     chunks = chunks_of(filled(MemoryEngine(), 4))
     _, [(total, record)] = read_chunk(chunks[-1])
     for at in range(1, len(record)):
         bad = bytearray(record)
         bad[at] ^= 1
         if at < 25 or 57 <= at < 65 or 73 <= at < 82 or at >= 106:
-            continue  # indexes, and the switch: nothing in the rows says what they must be
-        refused([chunks[0], forged([(total, bytes(bad))], 2)])
-    refused([chunks[0], forged([(Struct("<Q").pack(99), record)], 2)])
+            continue  # indexes and the recording flag cannot be derived from the rows
+        load_error([chunks[0], forged([(total, bytes(bad))], 2)])
+    load_error([chunks[0], forged([(Struct("<Q").pack(99), record)], 2)])
 
 
-def test_a_dump_can_be_given_up_at_any_point(engine: Engine) -> None:
+def test_dump_can_be_abandoned_at_any_point(engine: Engine) -> None:
     store = filled(engine, 6000)
     for taken in (0, 1, 2):
         dump = store.dump()
@@ -226,7 +226,7 @@ def test_a_dump_can_be_given_up_at_any_point(engine: Engine) -> None:
     store.apply_batch([(store.applied_index + 1, KvSet(b"a", b""))])
 
 
-def test_a_dump_of_something_that_is_no_store_is_refused(engine: Engine) -> None:
+def test_dump_of_a_corrupt_store_is_rejected(engine: Engine) -> None:
     engine.write([(META_KEY, b"nonsense")])
     with pytest.raises(CorruptLog):
         Dump(engine.snapshot())

@@ -1,4 +1,4 @@
-"""Work in steps: wherever it pauses, and whoever gives it up, the outcome is the same (RC-28)."""
+"""Applying entries in steps gives the same result wherever the work pauses or is abandoned (RC-28)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ def rows(store: Store) -> list[tuple[bytes, bytes]]:
     return list(store.engine.scan(b"", None))
 
 
-def at_once(log: Entries, sizes: random.Random) -> tuple[Store, list[object], list[Result]]:
+def apply_without_pauses(
+    log: Entries, sizes: random.Random
+) -> tuple[Store, list[object], list[Result]]:
     store, heard = listening(MemoryEngine())
     results: list[Result] = []
     while len(results) < len(log):
@@ -45,7 +47,7 @@ def at_once(log: Entries, sizes: random.Random) -> tuple[Store, list[object], li
     return store, heard, results
 
 
-def test_finish_does_the_jobs_too() -> None:
+def test_finish_also_runs_worker_jobs() -> None:
     done: list[int] = []
 
     def work() -> Steps[int]:
@@ -57,13 +59,11 @@ def test_finish_does_the_jobs_too() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_the_pauses_the_engine_holds_the_same_bytes(
-    seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """And until it takes effect, in one step, a reader sees the state before."""
+def test_pauses_do_not_affect_the_stored_bytes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Readers see the old state until the step that commits the batch."""
     monkeypatch.setattr(history, "FORGOTTEN_MAX", 5)
     log = entries(seed, 250, level=seed // 2 % 2)
-    expected, expected_heard, expected_results = at_once(log, random.Random(seed))
+    expected, expected_heard, expected_results = apply_without_pauses(log, random.Random(seed))
     monkeypatch.setattr(store_module, "WRITE_AT_ONCE", seed % 3 * 10)
     monkeypatch.setattr(kv, "FORESEEN", seed % 2 * 300_000)
     monkeypatch.setattr(kv, "MANY", 1)
@@ -92,25 +92,23 @@ def test_whatever_the_pauses_the_engine_holds_the_same_bytes(
 
 
 def test_the_rows_of_a_large_deletion_are_freed_in_steps() -> None:
-    """Dropped together they would keep the loop for 18 ms when 100,000 keys are deleted."""
+    """Freeing the rows of 100,000 keys together would block the event loop for 18 ms."""
     keys = 1000
     store = Store(MemoryEngine())
     store.apply_batch([(index, KvSet(b"k%d" % index, b"")) for index in range(1, keys + 1)])
     list(store.applying([(keys + 1, KvDeleteTree(b"k"))]))
     assert store.count() == 0
-    steps = sum(
-        1 for rows in store.leftovers for _ in rows
-    )  # after the answer: nobody waits for them
-    rows_each = 3  # the key, and two of its history
+    steps = sum(1 for rows in store.leftovers for _ in rows)  # they are freed after the response
+    rows_each = 3  # the key and its two history rows
     assert steps >= rows_each * keys // FREED
 
 
 @pytest.mark.parametrize("seed", range(12, 18))
-def test_what_is_given_up_has_changed_nothing_and_can_be_applied_again(seed: int) -> None:
-    """A node that dies on the way finds the state before, and the entry in its log."""
+def test_abandoned_batch_changes_nothing_and_can_be_applied_again(seed: int) -> None:
+    """A node that crashes while applying restarts with the old state, and replays the entry."""
     rng = random.Random(seed)
     log = entries(seed, 250)
-    expected, _, _ = at_once(log, random.Random(seed))
+    expected, _, _ = apply_without_pauses(log, random.Random(seed))
     store = Store(MemoryEngine())
     while store.applied_index < len(log):
         batch = log[store.applied_index :][: rng.choice((1, 2, 30))]
@@ -128,7 +126,7 @@ def test_what_is_given_up_has_changed_nothing_and_can_be_applied_again(seed: int
 
 
 @pytest.mark.slow
-def test_digests_of_the_past_are_known_while_a_batch_is_half_done() -> None:
+def test_earlier_digests_stay_correct_while_a_batch_is_in_progress() -> None:
     store = Store(MemoryEngine())
     kept = store_module.DIGESTS_KEPT
     digests = {}
@@ -142,17 +140,17 @@ def test_digests_of_the_past_are_known_while_a_batch_is_half_done() -> None:
     assert store.digest_at(13) == digests[13]
 
 
-def test_a_command_that_scans_again_and_again_sees_what_it_wrote() -> None:
-    """The keys of a batch are sorted once, and what comes later is added."""
+def test_repeated_scans_see_the_writes_of_the_batch() -> None:
+    """A batch sorts its keys once and inserts later ones incrementally."""
     log = entries(99, 250)
     one_batch = Store(MemoryEngine())
     one_batch.apply_batch(log)
-    expected, _, _ = at_once(log, random.Random(1))
+    expected, _, _ = apply_without_pauses(log, random.Random(1))
     assert one_batch.digest == expected.digest
 
 
-def test_a_prepared_tree_keeps_none_of_its_rows() -> None:
-    """The engine has them; a dictionary of a million grows in steps of 0.1 s."""
+def test_precomputed_tree_does_not_retain_its_rows() -> None:
+    """The engine stages them. Resizing a dict of a million rows would stall for 0.1 s."""
     store = Store(MemoryEngine())
     store.apply_batch([(index, KvSet(b"k%d" % index, b"")) for index in range(1, 3001)])
     prepared = store.prepare(KvDeleteTree(b"k"), 3001)
@@ -161,8 +159,8 @@ def test_a_prepared_tree_keeps_none_of_its_rows() -> None:
     assert (store.count(), prepared.is_due) == (0, True)
 
 
-def test_no_scan_compares_all_that_a_batch_has_written() -> None:
-    """The end of each of many sessions writes a little, and scans."""
+def test_scan_does_not_compare_every_key_of_the_batch() -> None:
+    """Destroying many sessions alternates small writes and scans."""
     compared = 0
 
     class Raw(bytes):
@@ -183,8 +181,8 @@ def test_no_scan_compares_all_that_a_batch_has_written() -> None:
         assert [raw for raw, _ in found] == written[begin : begin + 999]
 
 
-def test_short_entries_take_steps_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each reads the record that it replaces, which may be on the disk."""
+def test_short_entries_are_also_applied_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each entry reads the record that it replaces, possibly from disk."""
     store, read = Store(MemoryEngine()), []
     monkeypatch.setattr(MemoryEngine, "get", lambda _engine, raw: read.append(raw))
     for _ in store.applying([(index, KvSet(b"k%d" % index, b"")) for index in range(1, 101)]):

@@ -1,4 +1,4 @@
-"""The store as a whole: batches, digests, listeners, refusals, opening and replacing."""
+"""The store as a whole: batches, digests, listeners, errors, and opening and replacing the engine."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Unknown(NamedTuple):
 
 
 class RecordingEngine(MemoryEngine):
-    """Remembers its batches; can refuse."""
+    """Records its batches, and can be made to fail."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -77,7 +77,7 @@ def test_an_entry_without_a_command_still_makes_the_applied_index_durable() -> N
     assert Store(engine).applied_index == 1
 
 
-def test_no_entries_write_nothing() -> None:
+def test_empty_batch_writes_nothing() -> None:
     engine = RecordingEngine()
     assert Store(engine).apply_batch([]) == []
     assert engine.batches == []
@@ -115,7 +115,7 @@ def test_entries_of_one_batch_see_each_other(store: Store) -> None:
     assert check(store) == []
 
 
-def test_a_deleted_tree_takes_rows_of_the_engine_and_of_the_batch_alike(store: Store) -> None:
+def test_tree_delete_removes_committed_and_uncommitted_keys(store: Store) -> None:
     store.apply_batch(
         [(1, KvSet(b"a/old", b"")), (2, KvSet(b"a/gone", b"")), (3, KvSet(b"b", b""))]
     )
@@ -157,7 +157,7 @@ def test_the_first_entry_of_a_store_may_have_any_index(store: Store) -> None:
 
 
 def test_an_unknown_command_stops_the_node_before_anything_is_written(store: Store) -> None:
-    """RC-29: never skipped."""
+    """An unknown command is never skipped (RC-29)."""
     with pytest.raises(InvariantBroken, match="unknown command"):
         store.apply_batch([(1, KvSet(b"a", b"1")), (2, Unknown(b"x"))])  # type: ignore[list-item]
     assert store.applied_index == 0
@@ -176,10 +176,10 @@ def test_an_unknown_command_stops_the_node_before_anything_is_written(store: Sto
         KvDeleteTree(7),  # type: ignore[arg-type]
     ],
 )
-def test_what_cannot_be_stored_is_refused_before_it_is_proposed_and_stops_the_node_after(
+def test_invalid_command_fails_validation_and_stops_the_node_if_applied(
     store: Store, command: Command
 ) -> None:
-    """An entry that no node can apply would stop all of them, at every start."""
+    """An entry that cannot be applied would stop every node at every start."""
     with pytest.raises(BadRequest):
         check_command(command)
     with pytest.raises(InvariantBroken):
@@ -198,18 +198,18 @@ def test_what_cannot_be_stored_is_refused_before_it_is_proposed_and_stops_the_no
         ReapTombstones(2**64 - 1),
     ],
 )
-def test_what_is_let_through_can_be_applied(store: Store, command: Command) -> None:
+def test_valid_commands_can_be_applied(store: Store, command: Command) -> None:
     check_command(command)
     store.apply_batch([(1, command)])
 
 
 @pytest.mark.parametrize("wrong", [None, (b"a", b"1"), KvDelete(b"a", True), ReapTombstones(-1)])
-def test_what_is_no_command_is_refused(wrong: object) -> None:
+def test_non_command_is_rejected(wrong: object) -> None:
     with pytest.raises(BadRequest):
         check_command(wrong)
 
 
-def test_a_refusal_of_the_engine_leaves_the_store_where_it_was() -> None:
+def test_engine_failure_leaves_the_store_unchanged() -> None:
     engine = RecordingEngine()
     store = Store(engine)
     store.apply_batch([(1, KvSet(b"a", b"1"))])
@@ -244,10 +244,10 @@ commands = st.one_of(
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(commands=st.lists(commands, max_size=30), cuts=st.sets(st.integers(1, 29)))
-def test_batch_borders_change_no_result_no_record_and_no_digest(
+def test_batch_boundaries_affect_no_result_record_or_digest(
     commands: list[Command | None], cuts: set[int]
 ) -> None:
-    """RC-28: nodes batch as they please."""
+    """Nodes may batch the same entries differently (RC-28)."""
     entries = list(enumerate(commands, 1))
     whole, single, cut = (Store(MemoryEngine()) for _ in range(3))
     results = whole.apply_batch(entries)
@@ -281,7 +281,7 @@ def test_the_digest_depends_on_everything_that_a_client_can_see() -> None:
     assert len({base, *others}) == len(others) + 1
 
 
-def test_digest_at_knows_a_bounded_number_of_indexes() -> None:
+def test_digest_at_covers_a_limited_number_of_indexes() -> None:
     store = Store(MemoryEngine())
     assert store.digest_at(0) == "0" * 32
     assert store.digest_at(1) is None
@@ -299,13 +299,13 @@ def test_digest_at_knows_a_bounded_number_of_indexes() -> None:
 # --- listener
 
 
-def test_changes_are_told_in_order_after_the_whole_batch_was_written() -> None:
+def test_listeners_are_notified_in_order_after_the_batch_is_written() -> None:
     engine = RecordingEngine()
     store = Store(engine)
     heard: list[tuple[int, bytes, bool]] = []
 
     def listen(index: int, key: bytes, tree: bool) -> None:
-        assert len(engine.batches) == 1, "told before it was written"
+        assert len(engine.batches) == 1, "notified before the write"
         assert store.applied_index == 8
         heard.append((index, key, tree))
 
@@ -328,7 +328,9 @@ def test_changes_are_told_in_order_after_the_whole_batch_was_written() -> None:
 # --- opening
 
 
-def test_reopening_finds_everything_and_goes_on(new_engine: Callable[[], Engine]) -> None:
+def test_reopened_store_has_the_same_state_and_accepts_entries(
+    new_engine: Callable[[], Engine],
+) -> None:
     engine = new_engine()
     store = Store(engine)
     store.apply_batch([(1, KvSet(b"a", b"1")), (2, KvSet(b"b", b"1")), (3, KvDelete(b"b"))])
@@ -342,7 +344,7 @@ def test_reopening_finds_everything_and_goes_on(new_engine: Callable[[], Engine]
     assert check(again) == []
 
 
-def test_replaying_what_lies_above_the_applied_index_gives_the_same_state() -> None:
+def test_replaying_entries_above_the_applied_index_gives_the_same_state() -> None:
     """RC-10: the engine may lag behind the log, which replays the rest."""
     entries: list[tuple[int, Command | None]] = [
         (i, KvSet(b"%d" % (i % 7), b"%d" % i) if i % 5 else KvDelete(b"%d" % (i % 3)))
@@ -359,24 +361,24 @@ def test_replaying_what_lies_above_the_applied_index_gives_the_same_state() -> N
 
 
 def test_rows_without_a_meta_record_are_not_an_empty_store(engine: Engine) -> None:
-    """RC-50: an interrupted load or lost files, never "fresh"."""
+    """An interrupted load or lost files must not look like a new store (RC-50)."""
     engine.write([(b"ka", b"x")])
     with pytest.raises(CorruptLog):
         Store(engine)
 
 
 @pytest.mark.parametrize("record", [b"", b"\x02" + bytes(56), bytes(57), b"\x01" + bytes(20)])
-def test_a_meta_record_of_an_unknown_form_is_refused(record: bytes) -> None:
+def test_meta_record_with_an_unknown_format_is_rejected(record: bytes) -> None:
     engine = MemoryEngine()
     engine.write([(META_KEY, record)])
     with pytest.raises(CorruptLog):
         Store(engine)
 
 
-def test_replace_goes_on_with_the_loaded_state_and_tells_everybody(
+def test_replace_switches_to_the_loaded_state_and_notifies_listeners(
     new_engine: Callable[[], Engine],
 ) -> None:
-    """A restore wakes everybody."""
+    """A restore must wake all watchers."""
     ahead = Store(MemoryEngine())
     ahead.apply_batch([(i, KvSet(b"%d" % i, b"")) for i in range(1, 10)])
     store = Store(new_engine())

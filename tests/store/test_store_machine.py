@@ -1,4 +1,4 @@
-"""The store against a plain model, over both engines: any commands, in any batches, with reopening."""
+"""Model-based test of the store on both engines, with random commands, batch boundaries and reopens."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from tests.store.reads import list_held, list_pairs, list_tombstones, prefix_ind
 
 
 class Model:
-    """What Consul's store does with keys, sessions and transactions, in the plainest words."""
+    """A simple reference implementation of Consul's keys, sessions and transactions."""
 
     def __init__(self) -> None:
         self.pairs: dict[bytes, KVPair] = {}
@@ -58,7 +58,7 @@ class Model:
         self.states: dict[int, dict[bytes, KVPair]] = {0: {}}
 
     def apply(self, index: int, command: Command | None) -> Value:
-        """Run one command, and remember what it led to."""
+        """Run one command and record the resulting state."""
         value = self.run(index, command)
         self.states[index] = dict(self.pairs)
         if not self.recording:
@@ -66,7 +66,7 @@ class Model:
         return value
 
     def changes(self, prefix: bytes) -> list[tuple[int, bytes, KVPair | None, KVPair | None]]:
-        """Every change above the floor: index, key, before, after."""
+        """Return every change above the floor as (index, key, before, after)."""
         states = self.states
         return [
             (index, key, states[index - 1].get(key), states[index].get(key))
@@ -272,14 +272,14 @@ verbs = st.sampled_from(
 
 
 class Step(NamedTuple):
-    """A command, and the index it has."""
+    """A command with its index."""
 
     index: int  # type: ignore[assignment]
     command: Command | None
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Commands gather, and are applied in one batch now and then."""
+    """Queues random commands and occasionally applies them as one batch."""
 
     factory: EngineFactory
 
@@ -478,14 +478,14 @@ class StoreMachine(RuleBasedStateMachine):
 
 
 class MemoryMachine(StoreMachine):
-    """Over the memory engine."""
+    """The state machine on the in-memory engine."""
 
     def make_factory(self) -> EngineFactory:
         return MemoryEngineFactory()
 
 
 class RocksMachine(StoreMachine):
-    """Over RocksDB."""
+    """The state machine on RocksDB."""
 
     def make_factory(self) -> EngineFactory:
         self.directory = Path(tempfile.mkdtemp(prefix="kvnode-machine-"))
@@ -501,8 +501,7 @@ class RocksMachine(StoreMachine):
 @pytest.mark.parametrize(
     ("machine", "examples"), [(MemoryMachine, 40), (RocksMachine, 5)], ids=["memory", "rocks"]
 )
-def test_the_store_agrees_with_a_plain_model(machine: Any, examples: int) -> None:
-    """On every engine."""
+def test_store_matches_the_reference_model(machine: Any, examples: int) -> None:
     run_state_machine_as_test(
         machine, settings=settings(max_examples=examples, stateful_step_count=40, deadline=None)
     )
@@ -512,8 +511,7 @@ def test_the_store_agrees_with_a_plain_model(machine: Any, examples: int) -> Non
 @pytest.mark.parametrize(
     ("machine", "examples"), [(MemoryMachine, 600), (RocksMachine, 60)], ids=["memory", "rocks"]
 )
-def test_the_store_agrees_with_a_plain_model_for_longer(machine: Any, examples: int) -> None:
-    """The same, with more of everything."""
+def test_store_matches_the_reference_model_in_longer_runs(machine: Any, examples: int) -> None:
     run_state_machine_as_test(
         machine, settings=settings(max_examples=examples, stateful_step_count=80, deadline=None)
     )

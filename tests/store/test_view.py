@@ -1,4 +1,4 @@
-"""A view: one moment, read row by row."""
+"""Point-in-time views, which are read one row per step."""
 
 from __future__ import annotations
 
@@ -32,7 +32,6 @@ def read(view: View, prefix: bytes) -> tuple[list[object], int]:
 
 @given(st.lists(commands, max_size=25), names)
 def test_a_view_reads_what_the_store_reads(log: list[Command], prefix: bytes) -> None:
-    """Two ways to one answer: at once, and row by row."""
     store = Store(MemoryEngine())
     store.apply_batch([(index, command) for index, command in enumerate(log, start=1)])
     view = store.view()
@@ -43,7 +42,7 @@ def test_a_view_reads_what_the_store_reads(log: list[Command], prefix: bytes) ->
     view.close()
 
 
-def test_a_view_stands_still() -> None:
+def test_view_is_unaffected_by_later_writes() -> None:
     store = Store(MemoryEngine())
     store.apply_batch([(1, KvSet(b"a", b"1")), (2, KvSet(b"b", b"1"))])
     view = store.view()

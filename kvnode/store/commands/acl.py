@@ -1,8 +1,9 @@
-"""Tokens, policies and everything else that says who may do what, as rows that the store keeps unread.
+"""ACL objects and prepared queries, stored as documents that the store does not interpret.
 
-Whoever proposes a change has checked it against the rows of its own store, and says up to which index it knew
-them. If they have changed since, the command is refused and checked again. So the checks need no copy here,
-where they would have to be the same in every version for ever (RC-28), and still nothing gets past them.
+The proposer validates a change against its own store and records the index that it has seen
+(``as_of``). If the ACLs have changed by the time the entry is applied, the command is rejected and the
+proposer validates it again. Validation therefore cannot be bypassed, yet it stays out of the state
+machine, where it would have to be identical in all versions (RC-28).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from kvnode.store.engine import Source, in_parts
 from kvnode.store.results import Refused, Result
 
 ACL_INDEX: Final = "acl"
-"""Name of the index that every ACL change advances (``registry.touch``)."""
+"""Name of the index that every ACL change advances (``catalog.touch``)."""
 _INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
 QUERY_INDEX: Final = "acl.queries"
 """Name of the index of prepared queries. It begins with ``ACL_INDEX``, so one prefix watch covers both."""
@@ -44,17 +45,18 @@ QUERY_KIND: Final = "query"
 QUERY_NAME_KIND: Final = "query-name"
 """The kinds of rows that hold prepared queries. They grant no permissions."""
 RULES_CHANGED: Final = 11
-"""``Refused.reason``: the rules have changed since the command was judged; ``number``: at which index. Only
-commands of a level above 0 are refused so."""
+"""``Refused.reason`` if the ACLs changed after the command was authorized. ``Refused.number`` is the
+index of that change. Only commands above feature level 0 have this result.
+"""
 _VERSION: Final = 1
 _HEAD: Final = Struct("<BQQ")
-"""Version, create and modify index; then the document."""
+"""Version, create index and modify index. The document follows."""
 LEVELS: Final = {"_VERSION": 1, "_INDEX_KEY": 1, "_QUERY_INDEX_KEY": _QUERY_INDEX_LEVEL}
 """See ``kvnode.feature_levels``."""
 
 
 class AclRow(NamedTuple):
-    """One token, policy or the like."""
+    """A stored ACL object, such as a token or a policy."""
 
     row_id: str
     document: bytes
@@ -64,7 +66,7 @@ class AclRow(NamedTuple):
 
 @since(1)
 class AclPut(NamedTuple):
-    """A row to be written."""
+    """An ACL row to create or replace."""
 
     kind: Name
     row_id: Name
@@ -73,12 +75,14 @@ class AclPut(NamedTuple):
 
 @since(1)
 class AclWrite(NamedTuple):
-    """Write and remove rows in one step. Result: True; ``Refused`` when any has changed after ``as_of``."""
+    """Write and remove ACL rows atomically. Result: True, or ``Refused`` if any row changed after
+    ``as_of``.
+    """
 
     as_of: int
     puts: tuple[AclPut, ...]
     removals: tuple[tuple[Name, Name], ...] = ()
-    """Kind and id of each."""
+    """The kind and ID of each row to remove."""
 
 
 @applies(AclWrite, 40)
@@ -116,9 +120,9 @@ def _is_plain(command: Command) -> bool:
 
 @since(1)
 class Permitted(NamedTuple):
-    """Another command, which the access rules permitted to whoever asked for it.
+    """Wraps a command that was authorized against the ACLs at index ``as_of``.
 
-    Result: that of the command; ``Refused`` when the rules have changed after ``as_of``.
+    Result: that of the wrapped command, or ``Refused`` if the ACLs changed after ``as_of``.
     """
 
     as_of: int
@@ -127,7 +131,7 @@ class Permitted(NamedTuple):
 
 @applies(Permitted, 41, adds_data=lambda command: adds_data(command.command))
 def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Steps[Result]:
-    """Execute a command under the rules by which it was judged, or not at all."""
+    """Execute the wrapped command unless the ACLs have changed since it was authorized."""
     changed = read_acl_index(batch.get)
     if changed > command.as_of:
         return Result(Refused(RULES_CHANGED, changed), index)
@@ -135,7 +139,7 @@ def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Step
 
 
 def without_permit(command: Command) -> Command:
-    """Return the command that was permitted, or the command itself."""
+    """Unwrap a ``Permitted`` command. Any other command is returned unchanged."""
     return command.command if isinstance(command, Permitted) else command
 
 
@@ -150,12 +154,12 @@ def read_query_index(get: Callable[[bytes], bytes | None]) -> int:
 
 
 def read_acl_row(get: Callable[[bytes], bytes | None], kind: str, row_id: str) -> AclRow | None:
-    """Return one row."""
+    """Return the row with this kind and ID, or None."""
     return find(get, _raw(kind, row_id), _decode)
 
 
 def read_acl_rows(source: Source, kind: str, since: str = "") -> Iterator[AclRow]:
-    """Yield all rows of a kind, in the order of their ids; ``since``: from this one on."""
+    """Yield the rows of a kind in ID order, starting at the ID ``since``."""
     start, stop = key_range(ACL, kind.encode() + b"\0")
     for raw, record in in_parts(source.scan, start + since.encode(), stop):
         yield _decode(raw, record)
@@ -170,9 +174,9 @@ def _decode(raw: bytes, record: bytes) -> AclRow:
         version, created, modified = _HEAD.unpack_from(record, MARK_BYTES)
         row_id = raw.partition(b"\0")[2].decode()
     except (StructError, UnicodeDecodeError) as error:
-        raise CorruptLog(f"the access rule {raw!r} is not readable") from error
+        raise CorruptLog(f"the ACL row {raw!r} is corrupt") from error
     if version != _VERSION:
-        raise CorruptLog(f"the access rule {raw!r} has an unknown form ({version})")
+        raise CorruptLog(f"the ACL row {raw!r} has an unknown format ({version})")
     return AclRow(row_id, record[MARK_BYTES + _HEAD.size :], created, modified)
 
 

@@ -1,13 +1,14 @@
-"""What can be asked of the store through the log, and how it is declared.
+"""Declaration and validation of the commands that log entries carry.
 
-A command is proposed by one node and applied by all, maybe by other versions and years later, so it
-holds effects and never conditions that only one node can judge (clocks, limits, random numbers:
-RC-28). The order of its fields is the order on disk and on the wire.
+One node proposes a command and all nodes apply it, possibly with other versions and years later. A
+command therefore never depends on local state such as clocks, settings or random numbers (RC-28). The
+order of its fields is their order on disk and on the wire.
 
-To add one, write a named tuple and, below it, the function that applies it, with ``@applies`` and a number
-that no command ever had; and take a feature level for it (``@since``, see ``kvnode.feature_levels``). How
-it is checked, written and read follows from the types of its fields (``fields``). New fields go to the
-end with a default. A node that meets a number that it does not know stops applying (RC-29).
+To add a command, define a named tuple and its handler. Decorate the handler with ``@applies`` and a
+number that has never been used, and assign the command a feature level with ``@since`` (see
+``kvnode.feature_levels``). Validation and serialization are derived from the field types
+(``encoding.validation``). Append new fields at the end, with a default. A node stops applying entries
+when it encounters an unknown number (RC-29).
 """
 
 from __future__ import annotations
@@ -25,19 +26,19 @@ Command = tuple[Any, ...]
 """A named tuple of one of the classes in ``KINDS``."""
 
 Handler = Callable[[Batch, int, Any], Result | Steps[Result]]
-"""Applies a command: given the batch's view and the entry's index."""
+"""Applies a command. The arguments are the batch, the entry's data index and the command."""
 
 H = TypeVar("H", bound=Handler)
 
 KINDS: Final[dict[int, type[Command]]] = {}
-"""Number on disk -> command."""
+"""Command classes by their number on disk."""
 
 NUMBERS: Final[dict[type[Command], int]] = {}
-"""Command -> number on disk."""
+"""The inverse of ``KINDS``."""
 
 HANDLERS: Final[dict[type[Command], Handler]] = {}
 IDEMPOTENT_KINDS: Final[set[type[Command]]] = set()
-"""What clients may ask to be done once, see ``idempotency``."""
+"""The commands that clients may send with an idempotency key (see ``idempotency``)."""
 
 _ADDS_DATA: Final[dict[type[Command], bool | Callable[[Any], bool]]] = {}
 
@@ -49,15 +50,15 @@ def applies(
     adds_data: bool | Callable[[Any], bool] = False,
     idempotent: bool = False,
 ) -> Callable[[H], H]:
-    """Declare a command, and that the function below applies it.
+    """Register a command class, with the decorated function as its handler.
 
     Args:
         kind: The command's class.
-        number: On disk and on the wire, for ever.
-        adds_data: Whether it may need more room, and is refused while there is hardly any (RC-70); or
-            what tells it of one. What ends sessions and locks, deletes or reaps always goes through: it is
-            the way out.
-        idempotent: Whether clients may send it with an idempotency key.
+        number: Identifies the command on disk and on the wire. It must never change.
+        adds_data: Whether the command can use more disk space, or a predicate that decides this for
+            each command. Such commands are rejected while free space is low (RC-70). Commands that
+            delete, reap, or release sessions and locks must stay allowed, because they free space.
+        idempotent: Whether clients may send the command with an idempotency key.
     """
 
     def declare(handler: H) -> H:
@@ -72,20 +73,20 @@ def applies(
 
 
 def adds_data(command: Command) -> bool:
-    """Whether a command may need more room, see ``applies``."""
+    """Whether a command can use more disk space (see ``applies``)."""
     adds = _ADDS_DATA[type(command)]
     return adds if isinstance(adds, bool) else adds(command)
 
 
 def check_command(command: object) -> None:
-    """Refuse a command that no node could apply, before it is proposed.
+    """Validate a command before it is proposed.
 
-    An entry that cannot be applied stops every node for good, so whoever appends looks first. Limits
-    on the length of keys and values are settings and are judged by whoever has them.
+    An entry that cannot be applied would stop every node permanently. The size limits of keys and
+    values are settings and are checked elsewhere.
 
     Raises:
-        BadRequest: A field is of the wrong type or out of its range.
+        BadRequest: A field has the wrong type or is out of range.
     """
     kind: Any = type(command)
     if kind not in NUMBERS or not checker(kind)(command):
-        raise BadRequest(f"no node could apply {command!r:.200}")
+        raise BadRequest(f"invalid command: {command!r:.200}")

@@ -1,11 +1,11 @@
-"""What registrations do to the data. Deterministic: RC-28.
+"""Commands that register and deregister nodes, services and checks.
 
-The rules are those of Consul's state store, also for indexes: each kind of read has an index of its own
-(``touch``), a registration that changes nothing moves none, a change of a node or of its checks moves
-those of its services. Sessions end in the very entry in which a check of theirs turns critical or goes, or
-their node goes.
+The semantics follow Consul's state store, including its indexes. Each kind of read has its own index
+(``touch``). A registration that changes nothing advances no index, and a change to a node or its checks
+advances the indexes of its services. A session is invalidated by the same entry that makes one of its
+checks critical, or that removes the check or the node.
 
-Time is the leader's: what is here never asks what time it is (RC-61).
+The handlers are deterministic (RC-28) and never read a clock; the leader runs the timers (RC-61).
 """
 
 from __future__ import annotations
@@ -62,44 +62,44 @@ _NO_SERVICE = "Missing service registration"
 
 
 class RegistrationRefused(Exception):
-    """The registration is refused with this text, and nothing of it remains."""
+    """A registration is invalid. The caller must discard its partial writes."""
 
     def __init__(self, reason: str, text: str = "") -> None:
-        """``text``: what whoever registers is told, if that is more than the reason."""
+        """``text`` is the message for the client, if it is more detailed than ``reason``."""
         super().__init__(text or reason)
         self.reason = reason
 
 
 CHECKS_AT_ONCE_MAX: Final = 1024
-"""Checks in one registration."""
+"""Maximum number of checks in one registration."""
 
 
 class Register(NamedTuple):
-    """Register a node, a service and checks on it, all or nothing.
+    """Register a node, a service and checks atomically.
 
-    Result: True, or ``Refused`` with a text that says why. What is registered already and is
-    the same keeps its indexes and wakes nobody. The indexes inside the records are ignored.
+    Result: True, or ``Refused`` with an error message. Unchanged records keep their indexes and wake no
+    watchers. The indexes in the given records are ignored.
     """
 
     node: FullName
-    """Name of the node that service and checks belong to."""
+    """Name of the node that the service and checks belong to."""
     record: Node | None = None
-    """The node itself. None: it must exist, and stays as it is."""
+    """The node's record. If None, the node must exist and is left unchanged."""
     service: Service | None = None
     checks: Annotated[tuple[Check, ...], at_most(CHECKS_AT_ONCE_MAX)] = ()
     skip_node_update: bool = False
-    """A node that exists stays as it is, whatever ``record`` says."""
+    """Ignore ``record`` if the node exists."""
     keep_status: bool = False
-    """A check that exists keeps its status and output, as an agent's do when they are registered again."""
+    """Preserve the status and output of existing checks, as agent registrations do."""
     replace_checks: bool = False
-    """Further local checks of the service are removed."""
+    """Remove the service's local checks that are not in ``checks``."""
     forced: bool = False
-    """Set by the leader for members: the node's name may pass to another node id."""
+    """Allow the node name to pass to another node ID. The leader sets this for cluster members."""
 
 
 @applies(Register, 11, adds_data=True)
 def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
-    """Register a node, a service, checks."""
+    """Apply a registration, or none of it if any part is invalid."""
     part = batch.fork()
     try:
         yield from register_in(part, index, command)
@@ -110,10 +110,10 @@ def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
 
 
 def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
-    """Do so in a part of a batch, which is thrown away if this raises.
+    """Write a registration to a forked batch, which the caller must discard on error.
 
     Raises:
-        RegistrationRefused: Something is not registered, or a name is taken.
+        RegistrationRefused: A referenced node or service is missing, or the node name is taken.
     """
     found = Registry(batch).node(command.node)
     if command.record is not None and not (found is not None and command.skip_node_update):
@@ -133,20 +133,24 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
 
 
 class Deregister(NamedTuple):
-    """Remove a service with its checks, or a check, or a node with everything on it.
+    """Remove a check, a service with its checks, or a node with its services and checks.
 
-    Result: True, also when there is none. Sessions that are bound to what goes end in this entry.
+    Result: True, even if nothing matched. Sessions that are bound to a removed check or node are
+    invalidated.
     """
 
     node: FullName
     service_id: Name = ""
     check_id: Name = ""
-    """Only if ``service_id`` is empty."""
+    """Ignored unless ``service_id`` is empty."""
     if_critical: Name = ""
-    """Only if this check of the node is critical. Set by the leader, which saw it be so for long."""
+    """Deregister only if this check is critical. The leader sets it when a check has been critical too
+    long.
+    """
     keeps_unbound: bool = False
-    """Of a node: sessions that named no check survive. Set by the leader when a member has left: such
-    sessions do not depend on a node."""
+    """When removing a node, preserve its sessions that have no checks. The leader sets this when a
+    member has left the cluster, because such sessions do not depend on the member.
+    """
 
 
 @applies(Deregister, 12)
@@ -175,19 +179,19 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
 
 
 class UpdateCheck(NamedTuple):
-    """Say what a local check has found. Result: True, or False when there is no such check."""
+    """Set the status and output of a local check. Result: True, or False if there is no such check."""
 
     node: FullName
     check_id: FullName
     type: str
-    """It must be of this type: ``ttl``, ``http``, ``tcp``."""
+    """The type that the check must have: ``ttl``, ``http`` or ``tcp``."""
     status: str
     output: str
 
 
 @applies(UpdateCheck, 13)
 def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result]:
-    """Note what a local check has found."""
+    """Store the result of a local check."""
     check = Registry(batch).check(command.node, command.check_id)
     if check is None or not check.is_local or check.type != command.type:
         return Result(False, index)
@@ -200,18 +204,18 @@ def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result
 
 
 def _rows(batch: Batch, table: bytes, prefix: bytes) -> Steps[list[Row]]:
-    """Return the rows under a prefix in order, a row per step."""
+    """Return the rows under a prefix in key order, reading one row per step."""
     found: list[Row] = []
     with closing(batch.scan(*key_range(table, prefix))) as rows:
         for row in rows:
             found.append(row)
             yield
-    found.sort()  # a batch begins with what it wrote
+    found.sort()  # a batch scan returns the batch's own writes first
     return found
 
 
 def _checks_of(batch: Batch, node: str, service_id: str) -> Steps[list[Check]]:
-    """Return the checks of a service by id."""
+    """Return the checks of a service, ordered by ID."""
     prefix = fold(node, service_id) + b"\0"
     found: list[Check] = []
     for row, _ in (yield from _rows(batch, BY_SERVICE, prefix)):
@@ -226,12 +230,12 @@ def _checks_of(batch: Batch, node: str, service_id: str) -> Steps[list[Check]]:
 
 
 def service_index_name(name: str) -> str:
-    """Return the name of the index of reads of one service."""
+    """Return the name of the index that reads of this service report."""
     return f"service.{name}"
 
 
 def touch(batch: Batch, index: int, name: str) -> None:
-    """Move the index of a kind of read, and tell who waits for it."""
+    """Advance the named catalog index and queue a notification for its watchers."""
     raw = INDEXES + fold(name)
     old = batch.get(raw)
     if old is None or decode_tombstone(raw, old) != index:
@@ -240,9 +244,9 @@ def touch(batch: Batch, index: int, name: str) -> None:
 
 
 def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
-    """Move the index of every service on a node, once for each entry.
+    """Advance the index of every service on a node, at most once per entry.
 
-    A service that the entry writes afterwards moves its own index, so a second pass would change nothing.
+    A service that the entry writes later advances its own index, so a second pass would change nothing.
     """
     if batch.touched_nodes.get(fold(node)) == index:
         return
@@ -252,8 +256,8 @@ def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
         yield
 
 
-def _gone(batch: Batch, index: int, name: str) -> Steps[None]:
-    """An instance of a service is gone; perhaps it was the last one."""
+def _instance_removed(batch: Batch, index: int, name: str) -> Steps[None]:
+    """Update the indexes after an instance of a service was removed, possibly the last one."""
     prefix = fold(name) + b"\0"
     start = BY_NAME + prefix
     known = batch.instances.get(start)
@@ -261,7 +265,7 @@ def _gone(batch: Batch, index: int, name: str) -> Steps[None]:
         with closing(batch.scan(*key_range(BY_NAME, prefix))) as rows:
             known = next((raw for raw, _ in rows), None)
     elif batch.get(known) is None:
-        # The last one: a node's services go in order, and so this is asked once and not for each.
+        # Cache the last row. A node's services are removed in order, so this scan runs only once.
         left = yield from _rows(batch, BY_NAME, prefix)
         known = left[-1][0] if left else None
     if known is not None:
@@ -293,7 +297,7 @@ def _drop(batch: Batch, raw: bytes) -> None:
 def _set_node(
     batch: Batch, index: int, node: Node, found: Node | None, *, forced: bool
 ) -> Steps[None]:
-    if found is not None and _stands(node, found):
+    if found is not None and _is_unchanged(node, found):
         return
     if node.node_id and (found is None or found.node_id != node.node_id):
         for row in (yield from _rows(batch, NODES, b"")):
@@ -301,10 +305,11 @@ def _set_node(
             other = decode_node(*row)
             if fold(other.name) == fold(node.name):
                 if other.node_id and not forced and _is_healthy(batch, other.name):
-                    reason = _reserved(node, other)
+                    reason = _name_reserved_message(node, other)
                     raise RegistrationRefused(reason, f"failed inserting node: {reason}")
             elif other.node_id == node.node_id:
-                # The node has a new name (Consul: its old one goes, with everything on it).
+                # The node was renamed. As in Consul, the old node is removed with its services and
+                # checks.
                 found = other
                 yield from remove_node(batch, index, other, keeps_unbound=False)
     create = found.create_index if found is not None else index
@@ -313,7 +318,7 @@ def _set_node(
     yield from _touch_services_of(batch, index, node.name)
 
 
-def _reserved(node: Node, other: Node) -> str:
+def _name_reserved_message(node: Node, other: Node) -> str:
     return (
         f'Error while renaming Node ID: "{node.node_id}" ({node.address}): '
         f"Node name {node.name} is reserved by node {other.node_id} with name {other.name} "
@@ -326,8 +331,8 @@ def _is_healthy(batch: Batch, node: str) -> bool:
     return check is not None and check.status != CRITICAL
 
 
-def _stands(wanted: Node | Service | Check, found: Node | Service | Check) -> bool:
-    """Whether only the indexes would change."""
+def _is_unchanged(wanted: Node | Service | Check, found: Node | Service | Check) -> bool:
+    """Whether two records are equal apart from their indexes."""
     return wanted == found._replace(
         create_index=wanted.create_index, modify_index=wanted.modify_index
     )
@@ -336,7 +341,7 @@ def _stands(wanted: Node | Service | Check, found: Node | Service | Check) -> bo
 def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     raw = service_key(service.node, service.service_id)
     found = Registry(batch).service(service.node, service.service_id)
-    if found is not None and _stands(service, found):
+    if found is not None and _is_unchanged(service, found):
         return
     create = index if found is None else found.create_index
     _put(batch, raw, service._replace(create_index=create, modify_index=index))
@@ -346,14 +351,14 @@ def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     touch(batch, index, service_index_name(service.name))
     if found is not None and fold(found.name) != fold(service.name):
         batch.overlay[BY_NAME + fold(found.name) + end] = None
-        yield from _gone(batch, index, found.name)
+        yield from _instance_removed(batch, index, found.name)
 
 
 def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = False) -> Steps[None]:
-    """Write a check; sessions that are bound to it end if it is critical now.
+    """Write a check. If it is critical, invalidate the sessions that are bound to it.
 
     Raises:
-        RegistrationRefused: There is no such node or service.
+        RegistrationRefused: The check's node or service does not exist.
     """
     node = Registry(batch).node(check.node)
     if node is None:
@@ -370,7 +375,7 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
     if check.status == CRITICAL:
         yield from _end_sessions(batch, index, check.node, check.check_id)
     batch.changes.append(CheckChange(check))
-    if found is not None and _stands(check, found):
+    if found is not None and _is_unchanged(check, found):
         return
     create = index if found is None else found.create_index
     raw = check_key(check.node, check.check_id)
@@ -404,7 +409,7 @@ def _check_touched(batch: Batch, index: int, check: Check) -> Steps[None]:
 
 
 def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
-    """Remove a check that is there."""
+    """Remove an existing check and invalidate its sessions."""
     yield from _check_touched(batch, index, check)
     if not check.service_id:
         touch(batch, index, SERVICE_INDEX)
@@ -416,7 +421,7 @@ def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
 
 
 def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
-    """Remove a service that is there, and its checks."""
+    """Remove an existing service and its checks."""
     for check in (yield from _checks_of(batch, service.node, service.service_id)):
         yield from remove_check(batch, index, check)
     raw = service_key(service.node, service.service_id)
@@ -424,14 +429,14 @@ def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     batch.overlay[BY_NAME + fold(service.name) + b"\0" + raw[1:]] = None
     touch(batch, index, SERVICE_INDEX)
     touch(batch, index, CHECK_INDEX)
-    yield from _gone(batch, index, service.name)
+    yield from _instance_removed(batch, index, service.name)
     yield
 
 
 def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) -> Steps[None]:
-    """Remove a node that is there, and everything on it."""
+    """Remove an existing node with its services and checks."""
     prefix = fold(node.name) + b"\0"
-    # Before any is gone: a scan passes over all that the batch has removed in one step.
+    # Read the checks first, because a later scan would skip all removed rows within a single step.
     checks = yield from _rows(batch, CHECKS, prefix)
     for row in (yield from _rows(batch, SERVICES, prefix)):
         yield from remove_service(batch, index, decode_service(*row))
@@ -446,7 +451,7 @@ def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) ->
 
 
 def _end_sessions(batch: Batch, index: int, node: str, check_id: str) -> Steps[None]:
-    """End the sessions that are bound to a check; an empty id: to the node."""
+    """Invalidate the sessions that are bound to a check, or to the node if ``check_id`` is empty."""
     prefix = fold(node, check_id) + b"\0"
     for raw, _ in (yield from _rows(batch, BOUND, prefix)):
         session_id = raw[len(BOUND) + len(prefix) :].decode("ascii")

@@ -1,6 +1,4 @@
-"""What a transaction's operations on nodes, services and checks do: the same as registrations. Deterministic:
-RC-28.
-"""
+"""Transaction operations on nodes, services and checks. They behave like the commands in ``catalog``."""
 
 from __future__ import annotations
 
@@ -30,7 +28,7 @@ from kvnode.store.encoding.records import NODES, find, key_range
 
 
 def find_record(registry: Registry, wanted: AnyRecord) -> Record | None:
-    """Return what is registered under the names in ``wanted``."""
+    """Return the stored record with the same name or ID as ``wanted``, or None."""
     match wanted.one:
         case Node() as node:
             return registry.node(node.name)
@@ -41,23 +39,23 @@ def find_record(registry: Registry, wanted: AnyRecord) -> Record | None:
 
 
 def find_by_id(batch: Batch, node_id: str, ids: dict[bytes, bytes]) -> Steps[Node | None]:
-    """Return the first node by name that has an id, in any case.
+    """Return the first node, in name order, that has this ID, ignoring case.
 
-    ``ids``: the raw keys of all nodes are read into it at the first time, so that many look-ups cost no more
-    than one: whoever changes a node has to clear it.
+    ``ids`` caches the raw keys of all nodes by ID, so that repeated lookups need only one scan. The
+    caller must clear it after changing a node.
     """
     if not ids:
         with closing(batch.scan(*key_range(NODES, b""))) as rows:
             for raw, record in rows:
                 folded = folded_id(record)
-                ids[folded] = min(raw, ids.get(folded, raw))  # a batch begins with what it wrote
+                ids[folded] = min(raw, ids.get(folded, raw))  # a batch scan is not sorted
                 yield
     found = ids.get(fold(node_id))
     return None if found is None else find(batch.get, found, decode_node)
 
 
 def registering(wanted: AnyRecord) -> Register:
-    """Return the command that does the same as an operation that sets a record."""
+    """Return the ``Register`` command that is equivalent to setting a record."""
     match wanted.one:
         case Node() as node:
             return Register(node.name, node)
@@ -68,7 +66,7 @@ def registering(wanted: AnyRecord) -> Register:
 
 
 def deregistering(wanted: AnyRecord) -> Deregister:
-    """Return the command that does the same as an operation that deletes a record."""
+    """Return the ``Deregister`` command that is equivalent to deleting a record."""
     match wanted.one:
         case Node() as node:
             return Deregister(node.name)
@@ -79,7 +77,7 @@ def deregistering(wanted: AnyRecord) -> Deregister:
 
 
 def set_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[str]:
-    """Write a record. Return why that is refused, or nothing; a part of it may be written then."""
+    """Write a record and return "", or return an error message. A failure can leave partial writes."""
     try:
         yield from register_in(batch, index, registering(wanted))
     except RegistrationRefused as refusal:
@@ -88,5 +86,5 @@ def set_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[str]:
 
 
 def delete_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[None]:
-    """Delete a record, with all that depends on it, if it is there."""
+    """Delete a record, if it exists, and everything that depends on it."""
     yield from deregister(batch, index, deregistering(wanted))

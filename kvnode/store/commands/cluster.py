@@ -1,7 +1,7 @@
-"""What commands about the cluster itself do to the data, and how it is stored.
+"""Commands and records for cluster-wide state: autopilot, feature level, backup time and user events.
 
-Two small tables: ``p`` holds one record per group of parameters, ``v`` the newest events by index. Both count
-for the digest, so that every node is known to hold the same.
+Table ``p`` holds one record per group of parameters, and table ``v`` holds the most recent events by
+index. Both are part of the digest.
 """
 
 from __future__ import annotations
@@ -33,8 +33,9 @@ from kvnode.store.results import Result
 AUTOPILOT_KEY: Final = PARAMETERS + b"autopilot"
 _AUTOPILOT_VERSION: Final = 1
 _AUTOPILOT: Final = Struct("<BBBqqQQQQ")
-"""Version, two switches, contact and stabilization in nanoseconds, trailing logs, quorum, create and modify
-index; then two texts."""
+"""Version, two flags, contact threshold and stabilization time in nanoseconds, trailing logs, quorum,
+create index and modify index. Two strings follow.
+"""
 LEVEL_KEY: Final = PARAMETERS + b"level"
 _LEVEL_VERSION: Final = 1
 _LEVEL: Final = NumbersRecord("I", _LEVEL_VERSION, "the cluster's feature level")
@@ -48,7 +49,7 @@ _INDEX: Final = Struct(">Q")
 
 
 class AutopilotConfiguration(NamedTuple):
-    """The stored parameters; the members mean what ``AutopilotSet``'s do."""
+    """The stored autopilot configuration. See ``AutopilotSet`` for the fields."""
 
     cleanup_dead_servers: bool
     last_contact_threshold_ns: int
@@ -63,7 +64,7 @@ class AutopilotConfiguration(NamedTuple):
 
 
 class Event(NamedTuple):
-    """One event; the members mean what ``EventFire``'s do."""
+    """A stored user event. See ``EventFire`` for the fields."""
 
     event_id: str
     name: str
@@ -72,35 +73,36 @@ class Event(NamedTuple):
     service_filter: str
     tag_filter: str
     fired_at: int
-    """Index of its entry."""
+    """The index of the entry that fired the event."""
 
 
 class AutopilotSet(NamedTuple):
-    """Set how the leader looks after the members. Result: True; False when ``cas`` is not the
-    ModifyIndex of what is set now, which is 0 before anything was.
+    """Set the autopilot configuration.
+
+    Result: True, or False if ``cas`` differs from the current ModifyIndex, which is initially 0.
     """
 
     cleanup_dead_servers: bool
-    """Whether members that have been silent for long are removed."""
+    """Whether members that have been unreachable for a long time are removed."""
     last_contact_threshold_ns: Signed
-    """A member is unhealthy when it was last heard longer ago."""
+    """A member is unhealthy if its last contact is older than this."""
     max_trailing_logs: int
-    """A member is unhealthy when it is further behind, in entries."""
+    """A member is unhealthy if it lags by more entries than this."""
     min_quorum: int
-    """As many voters must remain when dead ones are removed."""
+    """The minimum number of voters that must remain when dead members are removed."""
     server_stabilization_ns: Signed
-    """For how long a learner must keep up before it becomes a voter."""
+    """How long a learner must keep up before it is promoted to voter."""
     redundancy_zone_tag: str
-    """Kept, and without a meaning here; so are the next two."""
+    """Stored for compatibility with Consul but unused, like the next two fields."""
     disable_upgrade_migration: bool
     upgrade_version_tag: str
     cas: int | None = None
-    """None: unconditional."""
+    """The required ModifyIndex, or None for an unconditional write."""
 
 
 @applies(AutopilotSet, 20)
 def set_autopilot(batch: Batch, index: int, command: AutopilotSet) -> Result:
-    """Set the parameters."""
+    """Store the autopilot configuration."""
     cas = command.cas
     old = batch.get(AUTOPILOT_KEY)
     known = None if old is None else decode_autopilot(old)
@@ -115,10 +117,10 @@ def set_autopilot(batch: Batch, index: int, command: AutopilotSet) -> Result:
 
 @since(1)
 class RaiseLevel(NamedTuple):
-    """From this entry on the cluster uses what is new up to a feature level (``kvnode.feature_levels``).
-    Result: the level that is in force; it is never lowered.
+    """Raise the cluster's feature level (``kvnode.feature_levels``). It is never lowered.
 
-    Proposed by the leader, and only when all members understand the level.
+    Result: the level in effect. The leader proposes this command only when all members support the
+    level.
     """
 
     level: Annotated[int, between(0, 0xFFFF)]
@@ -129,12 +131,12 @@ def raise_level(batch: Batch, index: int, command: RaiseLevel) -> Result:
     """Raise the cluster's feature level.
 
     Raises:
-        VersionTooOld: This version does not understand it: the node must stop (RC-29).
+        VersionTooOld: This version does not support the level, so the node must stop (RC-29).
     """
     level = command.level
     if level > LEVEL:
         raise VersionTooOld(
-            f"from entry {index} on the cluster uses what only kvnode {release_of(level)} understands: "
+            f"since entry {index} the cluster requires kvnode {release_of(level)}: "
             "upgrade this node"
         )
     known = read_level(batch.get)
@@ -162,29 +164,28 @@ def record_backup(batch: Batch, index: int, command: RecordBackup) -> Result:
 
 
 EVENTS_KEPT: Final = 256
-"""The newest events; an older one is forgotten when another comes. Never to be changed:
-it decides what an entry does."""
+"""Number of most recent events that are retained. Changing it would make replicas diverge."""
 
 
 class EventFire(NamedTuple):
-    """Tell everybody who watches. Result: True.
+    """Fire a user event. Result: True.
 
-    The entry's index is the event's ``LTime``. Limits on its parts are judged before the log.
+    The entry's index becomes the event's ``LTime``. The proposer checks the size limits.
     """
 
     event_id: SessionId
-    """Made by whoever proposes (RC-28)."""
+    """Generated by the proposer (RC-28)."""
     name: str
     payload: bytes
     node_filter: str = ""
-    """Regular expressions; evaluated by whoever lists the events, never here."""
+    """The three filters are regular expressions, which are evaluated when events are listed."""
     service_filter: str = ""
     tag_filter: str = ""
 
 
 @applies(EventFire, 21, adds_data=True)
 def fire_event(batch: Batch, index: int, command: EventFire) -> Result:
-    """Keep an event, and forget the oldest ones."""
+    """Store an event, and remove the oldest ones beyond ``EVENTS_KEPT``."""
     raw = EVENTS + _INDEX.pack(index)
     with closing(batch.scan(*key_range(EVENTS, b""))) as rows:
         kept = sorted(rows)
@@ -198,13 +199,13 @@ def fire_event(batch: Batch, index: int, command: EventFire) -> Result:
 
 
 def read_autopilot(engine: ReadableEngine) -> AutopilotConfiguration | None:
-    """Return the parameters; None when nobody ever set them."""
+    """Return the autopilot configuration, or None if it was never set."""
     record = engine.get(AUTOPILOT_KEY)
     return None if record is None else decode_autopilot(record)
 
 
 def read_level(get: Callable[[bytes], bytes | None]) -> int:
-    """Return the cluster's feature level; 0 before it was ever raised."""
+    """Return the cluster's feature level, which is initially 0."""
     record = get(LEVEL_KEY)
     return 0 if record is None else _LEVEL.decode(LEVEL_KEY, record)[0]
 
@@ -216,7 +217,7 @@ def read_backup_time(get: Callable[[bytes], bytes | None]) -> int:
 
 
 def read_events(engine: ReadableEngine) -> tuple[Event, ...]:
-    """Return the events that are kept, oldest first."""
+    """Return the retained events, oldest first."""
     with closing(engine.scan(*key_range(EVENTS, b""))) as rows:
         return tuple([decode_event(raw, record) for raw, record in rows])
 
@@ -238,21 +239,21 @@ def _encode_autopilot(values: AutopilotConfiguration) -> bytes:
 
 
 def decode_autopilot(record: bytes) -> AutopilotConfiguration:
-    """Read the record of the parameters.
+    """Decode the autopilot configuration.
 
     Raises:
-        CorruptLog: It is none of a known version.
+        CorruptLog: The record is corrupt or has an unknown version.
     """
     try:
         version, cleanup, disable, contact, stable, trailing, quorum, created, modified = (
             _AUTOPILOT.unpack_from(record, MARK_BYTES)
         )
         if version != _AUTOPILOT_VERSION:
-            raise CorruptLog(f"the record of the autopilot has an unknown form ({version})")
+            raise CorruptLog(f"the autopilot record has an unknown format ({version})")
         texts = split_parts(record, MARK_BYTES + _AUTOPILOT.size, 2)
         zone, upgrade = [text.decode() for text in texts]
     except (StructError, UnicodeDecodeError) as error:
-        raise CorruptLog("the record of the autopilot is not readable") from error
+        raise CorruptLog("the autopilot record is corrupt") from error
     return AutopilotConfiguration(
         bool(cleanup), contact, trailing, quorum, stable, zone, bool(disable), upgrade,
         created, modified,
@@ -260,14 +261,14 @@ def decode_autopilot(record: bytes) -> AutopilotConfiguration:
 
 
 def decode_event(raw: bytes, record: bytes) -> Event:
-    """Read the record of an event.
+    """Decode an event.
 
     Raises:
-        CorruptLog: It is none of a known version.
+        CorruptLog: The record is corrupt or has an unknown version.
     """
     try:
         if record[MARK_BYTES] != _EVENT_VERSION:
-            raise CorruptLog(f"the event {raw!r} has an unknown form ({record[MARK_BYTES]})")
+            raise CorruptLog(f"the event {raw!r} has an unknown format ({record[MARK_BYTES]})")
         event_id, name, payload, *filters = split_parts(record, MARK_BYTES + 1, 6)
         node, service, tag = [part.decode() for part in filters]
         (index,) = _INDEX.unpack(raw[1:])
@@ -275,4 +276,4 @@ def decode_event(raw: bytes, record: bytes) -> Event:
             event_id.decode("ascii"), name.decode(), payload, node, service, tag, int(index)
         )
     except (StructError, IndexError, UnicodeDecodeError) as error:
-        raise CorruptLog(f"the event {raw!r} is not readable") from error
+        raise CorruptLog(f"the event {raw!r} is corrupt") from error

@@ -1,17 +1,17 @@
-"""What changed: a bounded window of changes, by index and by key.
+"""The change history: a size-limited window of key changes, readable by index and by key.
 
-Every change of a key leaves a row with the index, what did it, and the key's record *before* it: an undo
-log. What the key became is not stored again. It is the old record of the key's next change, or, after
-the last one, the key itself; so a value stands in the engine once, however often it is asked for. Rows
-can be forgotten from the old end at any time without anything left behind being torn.
+The history is an undo log. Each change stores its index, its cause and the key's *previous* record. The
+new value is the previous record of the key's next change, or the current key if there is none, so every
+value is stored only once. The oldest rows can be removed at any time without affecting the others.
 
-The window is replicated state: it grows in ``apply`` with the change itself (so it never shows what was
-not committed), it is part of every snapshot, and it shrinks by ``TrimHistory``, which the leader proposes
-by its settings. ``Meta.history_floor`` says where it begins: every change above it is there.
+The window is replicated state and is part of every snapshot. It grows when a change is applied, so it
+never shows uncommitted writes. It shrinks through ``TrimHistory``, which the leader proposes according
+to its settings. Every change above ``Meta.history_floor`` is present.
 
-Not in the digest. A node that was upgraded from a version without history begins its window later than
-the others until the next trim, and that is no divergence; and a second hash per write would cost more than
-the row itself. The old records keep their marks, which are checked wherever a snapshot is loaded.
+The history is not part of the digest, for two reasons. A node upgraded from a version without history
+has a shorter window until the next trim, which is not divergence. A second hash per write would also
+cost more than the row itself. Previous records retain their marks, which are verified when a snapshot
+is loaded.
 """
 
 from __future__ import annotations
@@ -51,84 +51,87 @@ from kvnode.store.engine import ReadableEngine
 from kvnode.store.results import Result
 
 FORGOTTEN_MAX: Final = 2000
-"""Rows that one trim removes, from feature level 1 on: later entries wait for it, and a deleted tree may have
-left a hundred times as many at one index. What remains lies below the floor, and goes with the next trims."""
+"""Maximum number of rows that one trim removes, from feature level 1 on. Later entries wait for the
+trim, and a tree delete can leave a hundred times as many rows at one index. Subsequent trims remove the
+rest.
+"""
 
 
 class Position(NamedTuple):
-    """A point between two changes, in their order: by index, and within one entry by key."""
+    """A cursor between two changes. Changes are ordered by index, and then by key."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     key: bytes | None
-    """Changes of ``index`` up to this key lie before the point; None: all of that index do."""
+    """The last key of ``index`` before the cursor. None places the cursor after the whole entry."""
 
 
 class Change(NamedTuple):
-    """What one entry did to one key."""
+    """The effect of one entry on one key."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     key: bytes
     cause: int
-    """See ``records.Cause``; a newer version may know more of them."""
+    """A ``records.Cause``, or a number that only a newer version knows."""
     old: KVPair | None
-    """None: there was no such key."""
+    """The previous state, or None if the key did not exist."""
     new: KVPair | None
-    """None: there is no such key any more. Never None together with ``old``."""
+    """The new state, or None if the key was deleted. ``old`` and ``new`` are never both None."""
 
 
 class Changes(NamedTuple):
-    """Part of the window."""
+    """One page of the change history."""
 
     found: tuple[Change, ...]
     position: Position
-    """Where to go on; behind everything that is applied once ``complete``."""
+    """The cursor for the next page. If ``complete``, it is after the last applied entry."""
     complete: bool
     """Whether the end of the window was reached."""
     whole: bool
-    """Whether the last entry has certainly no further change under the prefix."""
+    """True if the last entry is known to have no further changes under the prefix."""
 
 
 class Revision(NamedTuple):
-    """What a key was from one index on."""
+    """The state of a key from one index onwards."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     cause: int
-    """0: not known any more; the change itself is below the window."""
+    """A ``records.Cause``, or 0 if the change is older than the window."""
     pair: KVPair | None
-    """None: deleted."""
+    """None if the key was deleted."""
 
 
 class Revisions(NamedTuple):
     """The newest revisions of a key."""
 
     found: tuple[Revision, ...]
-    """The newest first."""
+    """Newest first."""
     complete: bool
-    """Whether these are all that the window knows."""
+    """Whether the window holds no further revisions of the key."""
 
 
 # --- writing -------------------------------------------------------------------------------------
 
 
 class TrimHistory(NamedTuple):
-    """Forget the changes up to ``upto``, and say whether and how far further ones are kept. Proposed by the
-    leader by its settings. Result: the number of rows forgotten.
+    """Remove the changes up to ``upto`` and configure recording. Result: the number of rows removed.
+
+    The leader proposes this command according to its settings.
     """
 
     upto: int
     recording: bool = True
-    """False: nothing is known from now on; the rows that are left go with the next trims."""
+    """False disables the history. Subsequent trims remove the remaining rows."""
     bytes_max: Int63 = HISTORY_LIMIT
     """See ``Meta.history_limit``."""
 
 
 @applies(TrimHistory, 25)
 def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result]:
-    """Forget changes, oldest first, and switch recording; no index moves."""
+    """Remove the oldest changes and update the history settings, without advancing any table index."""
     upto = gone = min(command.upto, index)
     forgotten = 0
     if batch.history_rows and upto > batch.history_base:
-        start = change_stop(batch.history_base)  # what lies below is gone, and would only cost time
+        start = change_stop(batch.history_base)  # avoid scanning over rows that are already deleted
         at_most = FORGOTTEN_MAX if read_level(batch.get) >= 1 else None
         with closing(batch.scan_in_order(start, change_stop(upto))) as rows:
             forgotten = yield from batch.forget(islice(rows, at_most))
@@ -138,7 +141,7 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
             batch.emptied += ((start, left[0]),)  # the next trim begins at the same place
     batch.history_base = max(batch.history_base, gone)
     if not (command.recording and batch.recording):
-        batch.history_floor = index  # nothing that was done before is known any more, or will be
+        batch.history_floor = index  # the history has a gap up to this entry
     batch.history_floor = max(batch.history_floor, upto)
     batch.limit_history(command.recording, command.bytes_max)
     return Result(forgotten, index)
@@ -148,15 +151,15 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
 
 
 def floor(meta: Meta) -> int:
-    """Return the index above which every change is known; without recording the applied one."""
+    """Return the index above which every change is recorded, or the current index if recording is off."""
     return meta.history_floor if meta.recording else meta.data_index
 
 
 def check_known(meta: Meta, index: int) -> None:
-    """Refuse an index from which the window does not reach to the present.
+    """Check that the history covers all changes after an index.
 
     Raises:
-        Compacted: The changes behind it are not kept any more, or it lies in the future.
+        Compacted: Some of those changes have been trimmed, or the index is in the future.
     """
     lowest = floor(meta)
     if not lowest <= index <= meta.data_index:
@@ -172,17 +175,17 @@ def changes(
     bytes_max: int,
     is_seen: Callable[[bytes], bool] | None = None,
 ) -> Changes:
-    """Return the changes under a prefix behind ``since``, in order.
+    """Return the changes under a prefix after ``since``, in order.
 
-    At most ``rows_max`` rows of the window are read, under the prefix or not; so an answer can be empty
-    and not complete. It ends with the one that makes it ``bytes_max`` of old values. Keys that
-    ``is_seen`` denies are passed like those beside the prefix.
+    At most ``rows_max`` rows are read, including those outside the prefix, so a page can be empty but
+    incomplete. The page ends with the change that reaches ``bytes_max`` bytes of values. Keys for which
+    ``is_seen`` returns False are skipped.
 
     Raises:
-        Compacted: The window does not reach back to ``since``.
-        CorruptLog: A row is not readable.
+        Compacted: The history does not reach back to ``since``.
+        CorruptLog: A row is corrupt.
     """
-    # Within an entry the point is known if the entry itself is.
+    # A cursor inside an entry is valid only if the whole entry is in the window.
     check_known(meta, since.index if since.key is None else since.index - 1)
     start = change_stop(since.index)
     if since.key is not None:
@@ -203,53 +206,55 @@ def changes(
                 row = _Row(index, key, *_revision(engine, key, index))
                 size += len(row.record)
                 rows.append(row)
-    told = _with_news(engine, rows, bytes_max)
-    if len(told) < len(rows):
-        last = rows[len(told) - 1]
+    resolved = _with_new_values(engine, rows, bytes_max)
+    if len(resolved) < len(rows):
+        last = rows[len(resolved) - 1]
         position, complete = Position(last.index, last.key), False
-        whole = rows[len(told)].index != last.index
+        whole = rows[len(resolved)].index != last.index
     elif complete:
         position = Position(meta.data_index, None)
-    # What an entry made and removed again was never there.
-    seen = tuple([change for change in told if change.old is not None or change.new is not None])
+    # Omit keys that one entry both created and deleted.
+    seen = tuple(
+        [change for change in resolved if change.old is not None or change.new is not None]
+    )
     return Changes(seen, position, complete, whole)
 
 
 class _Row(NamedTuple):
-    """A row of the window."""
+    """A change as it is stored."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     key: bytes
     cause: int
     record: bytes
-    """Of the key before; empty: there was none."""
+    """The key's previous record, or empty if the key did not exist."""
 
     def before(self) -> KVPair | None:
-        """Return what the key was before."""
+        """Return the key's state before the change."""
         return decode_key(KV + self.key, self.record) if self.record else None
 
 
-def _with_news(engine: ReadableEngine, rows: list[_Row], bytes_max: int) -> list[Change]:
-    """Find out what each key became; stop, but not before the first, at ``bytes_max`` of values."""
+def _with_new_values(engine: ReadableEngine, rows: list[_Row], bytes_max: int) -> list[Change]:
+    """Look up the new state of each key. Stop at ``bytes_max`` bytes of values, but return at least one."""
     following: dict[bytes, _Row] = {}
     next_rows: list[_Row | None] = []
     for row in reversed(rows):
         next_rows.append(following.get(row.key))
         following[row.key] = row
-    told: list[Change] = []
+    resolved: list[Change] = []
     size = 0
     for row, next_row in zip(rows, reversed(next_rows), strict=True):
-        if told and size >= bytes_max:
+        if resolved and size >= bytes_max:
             break
         old = row.before()
-        new = _became(engine, row.key, row.index) if next_row is None else next_row.before()
+        new = _state_after(engine, row.key, row.index) if next_row is None else next_row.before()
         size += sum(len(pair.value) for pair in (old, new) if pair is not None)
-        told.append(Change(row.index, row.key, row.cause, old, new))
-    return told
+        resolved.append(Change(row.index, row.key, row.cause, old, new))
+    return resolved
 
 
-def _became(engine: ReadableEngine, key: bytes, index: int) -> KVPair | None:
-    """Return what a key was after its change at ``index``."""
+def _state_after(engine: ReadableEngine, key: bytes, index: int) -> KVPair | None:
+    """Return the state of a key after the entry at ``index``."""
     record = engine.get(KV + key)
     pair = None if record is None else decode_key(KV + key, record)
     if pair is not None and pair.modify_index == index:
@@ -264,29 +269,29 @@ def _became(engine: ReadableEngine, key: bytes, index: int) -> KVPair | None:
 
 
 def _revision(engine: ReadableEngine, key: bytes, index: int) -> tuple[int, bytes]:
-    """Return what changed a key at ``index``, and its record before."""
+    """Return the cause of a key's change at ``index``, and its previous record."""
     raw = revision_key(key, index)
     row = engine.get(raw)
     return decode_revision(raw, row if row is not None else b"")
 
 
 def as_of(engine: ReadableEngine, meta: Meta, key: bytes, index: int) -> KVPair | None:
-    """Return a key as it was when ``index`` had been applied, or None when there was none.
+    """Return a key as it was after ``index`` was applied, or None if it did not exist.
 
     Raises:
-        Compacted: The window does not reach back that far, or the index lies in the future.
-        CorruptLog: A row is not readable.
+        Compacted: The history does not reach back that far, or the index is in the future.
+        CorruptLog: A row is corrupt.
     """
     check_known(meta, index)
-    return _became(engine, key, index)
+    return _state_after(engine, key, index)
 
 
 def history(
     engine: ReadableEngine, meta: Meta, key: bytes, limit: int, bytes_max: int
 ) -> Revisions:
-    """Return a key's newest revisions, at most ``limit``, and about ``bytes_max`` bytes of values.
+    """Return a key's newest revisions, up to ``limit`` and about ``bytes_max`` bytes of values.
 
-    The last one may be what the key was when the window began: then its cause is not known.
+    The oldest one can be the key's state at the start of the window, whose cause is unknown.
     """
     record = engine.get(KV + key)
     pair = None if record is None else decode_key(KV + key, record)
@@ -297,7 +302,7 @@ def history(
         for raw, row in rows if meta.recording else ():
             index = decode_revision_key(raw)[1]
             if index <= meta.history_floor:
-                break  # a row that is still to be forgotten: what came after it is not known
+                break  # this row awaits trimming, and changes after it may be missing
             cause, old = decode_revision(raw, row)
             former = decode_key(KV + key, old) if old else None
             if pair is not None or former is not None:
@@ -314,10 +319,10 @@ def history(
 
 
 def trim_bound(engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most: int) -> int:
-    """Return up to which index to trim so that ``rows`` changes and ``size`` bytes go; 0: nothing.
+    """Return the index up to which a trim frees ``rows`` changes and ``size`` bytes, or 0 for no trim.
 
-    About ``at_most`` changes go at a time, so that applying it stays short; what one entry did leaves the
-    window as a whole.
+    The trim is limited to about ``at_most`` changes, so that it is applied quickly. All changes of one
+    entry leave the window together.
     """
     if (rows <= 0 and size <= 0) or not meta.history_rows:
         return 0
@@ -330,5 +335,5 @@ def trim_bound(engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most
             rows -= 1
             size -= change_bytes(raw, decode_change(raw, row))
             if (rows <= 0 and size <= 0) or count >= at_most:
-                break  # whatever else that entry did
+                break  # the entry's remaining changes are trimmed too
     return bound

@@ -1,9 +1,9 @@
-"""Writes that are executed once, however often they are sent (RC-58). Deterministic: RC-28.
+"""Idempotency keys, which make it safe to retry a write (RC-58).
 
-The answer of a write may get lost, and whoever sent it cannot know whether it was executed. With a key of
-its own a write can be sent again: the first entry with that key is executed and its result kept; any later
-one gets that result. The table is replicated, and so survives changes of leader and restarts. It is bounded
-in number by the entries themselves, and in time by the leader's clock (``ReapIdempotencyKeys``).
+A client that receives no response cannot know whether its write was executed. The first entry with a
+given key is executed and its result is stored; later entries with that key return the stored result.
+The table is replicated, so it survives leader changes and restarts. Each entry carries the limit on the
+number of keys, and the leader expires old keys with ``ReapIdempotencyKeys``.
 """
 
 from __future__ import annotations
@@ -51,17 +51,17 @@ from kvnode.store.results import (
 )
 
 TRIM: Final = 256
-"""So many go at once when there are too many: looking for the oldest costs a scan. Never change it."""
+"""Number of keys evicted together, to amortize the scan. Changing it would make replicas diverge."""
 
 IDEMPOTENCY_VERSION: Final = 1
 _PAIR_BYTES_MIN: Final = len(pack(KVPair(b"", b"", 0, 0, 0, 0, "")))
 _BODY: Final = Struct("<BQQ16s")
-"""Version, index, modify index, fingerprint; then the packed kind of value and value."""
+"""Version, index, modify index and fingerprint. The packed type tag and value follow."""
 _COUNT_VERSION: Final = 1
 _COUNT: Final = NumbersRecord("QQ", _COUNT_VERSION, "the count of idempotency keys")
-"""Number of keys, index below which none is left."""
+"""The number of keys, and the index below which all keys have been removed."""
 
-# What the value of a result is, since tuples lose their names.
+# Type tags of stored results. They are needed because named tuples are packed as plain tuples.
 _PLAIN: Final = 0
 _OUTCOME: Final = 1
 _REFUSED: Final = 2
@@ -71,7 +71,7 @@ _record = constructor(TxnRecord)
 
 
 class Kept(NamedTuple):
-    """The first execution of a write."""
+    """The stored result of the first execution of a write."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     modify_index: int
@@ -80,7 +80,7 @@ class Kept(NamedTuple):
 
 
 def encode_kept(raw: bytes, kept: Kept, bytes_max: int) -> bytes:
-    """Build the record of a write; a value of more than ``bytes_max`` bytes is left out."""
+    """Encode a result. A value larger than ``bytes_max`` is replaced by a ``NOT_KEPT`` error."""
     index, modify_index, fingerprint, value = kept
     kind = _PLAIN
     if isinstance(value, TxnOutcome):
@@ -90,7 +90,7 @@ def encode_kept(raw: bytes, kept: Kept, bytes_max: int) -> bytes:
     packed = None
     if not isinstance(value, TxnOutcome):
         packed = pack((kind, value))
-    elif len(value.pairs) * _PAIR_BYTES_MIN <= bytes_max:  # 40,000 would take 0.14 s, for nothing
+    elif len(value.pairs) * _PAIR_BYTES_MIN <= bytes_max:  # avoids packing a huge result
         packed = pack((kind, value.as_plain()))
     if packed is None or len(packed) > bytes_max:
         packed = pack((_REFUSED, Refused(RefusalReason.NOT_KEPT, index)))
@@ -99,14 +99,14 @@ def encode_kept(raw: bytes, kept: Kept, bytes_max: int) -> bytes:
 
 
 def decode_kept(raw: bytes, record: bytes) -> Kept:
-    """Inverse of ``encode_kept``.
+    """Decode the record that ``encode_kept`` returns.
 
     Raises:
-        CorruptLog: It is no such record of a known version.
+        CorruptLog: The record is corrupt or has an unknown version.
     """
     body_end = MARK_BYTES + _BODY.size
     if len(record) <= body_end or record[MARK_BYTES] != IDEMPOTENCY_VERSION:
-        raise CorruptLog(f"the record of the idempotency key {raw[1:]!r} has an unknown form")
+        raise CorruptLog(f"the record of the idempotency key {raw[1:]!r} has an unknown format")
     _, index, modify_index, fingerprint = _BODY.unpack_from(record, MARK_BYTES)
     try:
         kind, value = unpack(record[body_end:])
@@ -120,15 +120,15 @@ def decode_kept(raw: bytes, record: bytes) -> Kept:
         elif kind == _REFUSED:
             value = Refused(*value)
     except (TypeError, ValueError) as error:
-        raise CorruptLog(f"the result kept for {raw[1:]!r} is not readable") from error
+        raise CorruptLog(f"the stored result of {raw[1:]!r} is corrupt") from error
     return Kept(index, modify_index, fingerprint, value)
 
 
 def decode_count(record: bytes | None) -> tuple[int, int]:
-    """Return how many keys there are, and the index below which there is none.
+    """Return the number of keys, and the index below which all keys have been removed.
 
     Raises:
-        CorruptLog: The record is of no known version.
+        CorruptLog: The record has an unknown version.
     """
     if record is None:
         return 0, 0
@@ -144,26 +144,27 @@ SCOPE_LEVEL: Final = 2
 
 
 def is_repeatable(command: Command) -> bool:
-    """Whether clients may ask for a command to be done once, and every node could apply it."""
+    """Whether a command is valid and supports an idempotency key."""
     return type(command) in IDEMPOTENT_KINDS and checker(type(command))(command)
 
 
 @since(scope=SCOPE_LEVEL)
 class Idempotent(NamedTuple):
-    """Another command, executed once however often it is sent (RC-58). Result: the first one's.
+    """Wraps a command so that it is executed only once, however often it is sent (RC-58).
 
-    Where the command is a ``SessionCreate``, the session's id stands in for True: whoever sends it again
-    has made up another one. ``Refused`` for another request with the same key.
+    Result: that of the first execution, or ``Refused`` if the key was used for a different request. For
+    ``SessionCreate`` the result is the session ID instead of True, because a retry carries a newly
+    generated ID.
     """
 
     key: Annotated[bytes, bytes_between(1, IDEMPOTENCY_KEY_BYTES_MAX)]
-    """As the client made it up; 1 … 255 bytes."""
+    """The key that the client chose, 1 to 255 bytes."""
     fingerprint: Annotated[bytes, bytes_between(FINGERPRINT_BYTES, FINGERPRINT_BYTES)]
-    """16 bytes of hash of the request."""
+    """A 16-byte hash of the request."""
     keys_max: Annotated[int, between(1, UINT64_MAX)]
-    """Bound on the keys remembered; the oldest go first."""
+    """Maximum number of stored keys. The oldest are evicted first."""
     result_bytes_max: int
-    """A larger result is not kept: sent again, the write is neither repeated nor told."""
+    """Larger results are not stored. A retry of such a write is not executed and returns ``NOT_KEPT``."""
     command: Annotated[Command, is_repeatable]
     scope: Annotated[bytes, bytes_between(0, SCOPE_BYTES)] = b""
     """The caller's namespace of keys. Empty if ACLs are disabled, and below ``SCOPE_LEVEL``."""
@@ -197,15 +198,16 @@ def run_idempotent(batch: Batch, index: int, command: Idempotent) -> Steps[Resul
         start = order_key(floor, b"", IDEMPOTENCY_ORDER)
         with closing(batch.scan_in_order(start, order_stop(index - 1, IDEMPOTENCY_ORDER))) as rows:
             oldest = [raw for raw, _ in islice(rows, TRIM)]
-        floor = _forget(batch, oldest, floor)
+        floor = _remove_keys(batch, oldest, floor)
         count -= len(oldest)
     _put_count(batch, count, floor)
     return result
 
 
 class ReapIdempotencyKeys(NamedTuple):
-    """Forget idempotency keys of entries up to ``upto``. Proposed by the leader by its own clock.
-    Result: the number forgotten.
+    """Remove the idempotency keys with an index up to ``upto``. Result: the number removed.
+
+    The leader proposes this command according to its own clock.
     """
 
     upto: int
@@ -213,22 +215,22 @@ class ReapIdempotencyKeys(NamedTuple):
 
 @applies(ReapIdempotencyKeys, 35)
 def reap_idempotency_keys(batch: Batch, index: int, command: ReapIdempotencyKeys) -> Result:
-    """Forget old writes; no index moves."""
+    """Remove expired idempotency keys without advancing any table index."""
     stop = order_stop(command.upto, IDEMPOTENCY_ORDER)
     oldest = sorted(raw for raw, _ in batch.scan(IDEMPOTENCY_ORDER, stop))
     if oldest:
         count, floor = decode_count(batch.get(IDEMPOTENCY_COUNT))
-        _put_count(batch, count - len(oldest), _forget(batch, oldest, floor))
+        _put_count(batch, count - len(oldest), _remove_keys(batch, oldest, floor))
     return Result(len(oldest), index)
 
 
-def _forget(batch: Batch, rows: list[bytes], floor: int) -> int:
-    """Remove rows of the order, and what they order; return below which index nothing is left."""
+def _remove_keys(batch: Batch, rows: list[bytes], floor: int) -> int:
+    """Remove the given rows of the age table and their keys. Return the index below which none remain."""
     for row in rows:
         index, raw = decode_order_key(row)
         old = batch.get(raw)
         if old is None:
-            raise CorruptLog(f"the order of idempotency keys names {raw[1:]!r}: not there")
+            raise CorruptLog(f"the age table refers to the missing idempotency key {raw[1:]!r}")
         batch.remove(raw, old)
         batch.overlay[row] = None
         floor = max(floor, index + 1)

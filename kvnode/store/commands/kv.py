@@ -1,7 +1,4 @@
-"""What each KV command does. Deterministic: RC-28.
-
-Every function takes the batch's view, the entry's index and its command, and returns the answer.
-"""
+"""Consul's basic KV commands: set, delete and recursive delete. Also the reaping of tombstones."""
 
 from __future__ import annotations
 
@@ -37,9 +34,9 @@ from kvnode.store.encoding.records import (
 from kvnode.store.results import Result
 
 FORESEEN: Final = 300_000
-"""With so many keys a deleted tree is looked at before, since its history may not be kept."""
+"""In a store with this many keys, a tree delete first checks whether its history fits."""
 MANY: Final = 1000
-"""Of so many deleted keys the engine is told that none is left."""
+"""After deleting this many keys, notify the engine that their range is empty."""
 _DELETE_TREE = int(Cause.DELETE_TREE)
 
 
@@ -49,9 +46,9 @@ class KvSet(NamedTuple):
     key: bytes
     value: bytes
     flags: int = 0
-    """0 … 2^64-1."""
+    """An unsigned 64-bit integer."""
     cas: int | None = None
-    """None: unconditional. 0: only if missing. N: only if ModifyIndex == N."""
+    """Compare-and-set condition: the required ModifyIndex, 0 if the key must not exist, or None."""
 
 
 set_key = applies(KvSet, 1, adds_data=True, idempotent=True)(put)
@@ -60,8 +57,8 @@ set_key = applies(KvSet, 1, adds_data=True, idempotent=True)(put)
 class KvDelete(NamedTuple):
     """Delete a key (Consul kv API, DELETE).
 
-    Result: True, also for a missing key; False when it exists and ``cas`` differs from its
-    ModifyIndex (0 never equals one).
+    Result: True, even if the key is missing. False if it exists and ``cas`` differs from its
+    ModifyIndex, which is always the case for 0.
     """
 
     key: bytes
@@ -70,7 +67,7 @@ class KvDelete(NamedTuple):
 
 @applies(KvDelete, 2, idempotent=True)
 def delete_key(batch: Batch, index: int, command: KvDelete) -> Result:
-    """Delete a key and leave a tombstone. A missing key is True and changes nothing."""
+    """Delete a key and write a tombstone. Deleting a missing key succeeds and changes nothing."""
     key, cas = command
     raw = KV + key
     old = batch.get(raw)
@@ -83,7 +80,7 @@ def delete_key(batch: Batch, index: int, command: KvDelete) -> Result:
 
 
 def drop_key(batch: Batch, index: int, key: bytes, old: bytes, cause: Cause) -> None:
-    """Delete a key that exists, and leave a tombstone. A lock goes with it, without lock-delay."""
+    """Delete an existing key and write a tombstone. Its lock is released without a lock-delay."""
     batch.remove(KV + key, old)
     holder = holder_of(old)
     if holder:
@@ -103,14 +100,14 @@ class KvDeleteTree(NamedTuple):
 
 @applies(KvDeleteTree, 3, idempotent=True)
 def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result]:
-    """Delete everything under a prefix: one tombstone for all, none for the empty prefix.
+    """Delete all keys under a prefix and write one tombstone for the tree, unless the prefix is empty.
 
-    Nothing there: nothing changes, as in Consul. The table's index moves in both other cases.
+    As in Consul, nothing changes if there are no such keys. Otherwise the KV index advances.
     """
     prefix = command.prefix
     deleted = None
-    if batch.prepared is not None:
-        deleted = yield from batch.prepared(batch, index, command)
+    if batch.precomputed is not None:
+        deleted = yield from batch.precomputed(batch, index, command)
     if deleted is None:
         if batch.recording and batch.count >= FORESEEN:
             yield from batch.make_room(index, *key_range(KV, prefix))
@@ -128,8 +125,9 @@ def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result
 
 
 def delete_rows(batch: Batch, index: int, rows: Iterable[tuple[bytes, bytes]]) -> Steps[int]:
-    """Delete the keys with these raw keys and records; return their number. The tombstone, the count and the
-    table's index are left to the caller.
+    """Delete the given key rows and return their number.
+
+    The caller must write the tombstone and update the key count and the KV index.
     """
     overlay = batch.overlay
     deleted = 0
@@ -149,7 +147,7 @@ def delete_rows(batch: Batch, index: int, rows: Iterable[tuple[bytes, bytes]]) -
 
 
 KEEP_TTL: Final = -1
-"""For ``put_pair``: whatever the time of the key is."""
+"""The ``ttl_ns`` for ``put_pair`` that leaves a key's TTL unchanged."""
 
 
 def put_pair(
@@ -160,16 +158,16 @@ def put_pair(
     cause: Cause,
     ttl_ns: int = 0,
 ) -> int:
-    """Write a key unless only its modify index would change; return the one it has then.
+    """Write a key unless only its modify index would change. Return the resulting modify index.
 
     Args:
-        batch: Where to write it.
-        pair: What the key shall be; its modify index is the entry's.
-        former: What it was, if it was.
-        old: The record of that.
-        cause: What does it.
-        ttl_ns: 0: it does not expire; ``KEEP_TTL``: as before. Else its time begins now. Where nothing
-            else changes, that is no change of the key: it renews its life.
+        batch: Receives the write.
+        pair: The new state of the key. Its modify index is the entry's index.
+        former: The previous state, or None for a new key.
+        old: The encoded record of ``former``.
+        cause: The operation to record in the history.
+        ttl_ns: The TTL, which starts now; 0 for none, or ``KEEP_TTL``. A write that only restarts the
+            TTL is a renewal and does not count as a change.
     """
     key, value, flags, create, index, lock_index, session = pair
     before = None if old is None else ttl_of(old)
@@ -195,8 +193,9 @@ def put_pair(
 
 
 class ReapTombstones(NamedTuple):
-    """Forget tombstones with an index up to ``upto``. Proposed by the leader by its own clock.
-    Result: the number reaped.
+    """Remove the tombstones with an index up to ``upto``. Result: the number removed.
+
+    The leader proposes this command according to its own clock.
     """
 
     upto: int
@@ -204,14 +203,14 @@ class ReapTombstones(NamedTuple):
 
 @applies(ReapTombstones, 4)
 def reap_tombstones(batch: Batch, index: int, command: ReapTombstones) -> Steps[Result]:
-    """Forget old tombstones, oldest first; no index moves."""
+    """Remove old tombstones without advancing any table index."""
     reaped = 0
     with closing(batch.scan(TOMBSTONE_ORDER, order_stop(command.upto))) as rows:
         for row, _ in rows:
             tombstone_index, raw = decode_order_key(row)
             if not batch.remove_tombstone(raw, tombstone_index):
                 raise CorruptLog(
-                    f"the tombstones' order names {raw!r} at {tombstone_index}: not there"
+                    f"the age table refers to the missing tombstone {raw!r} at {tombstone_index}"
                 )
             reaped += 1
             yield

@@ -1,6 +1,6 @@
-"""What our own commands do to keys: conditional locks, counters, expiry, copies. Deterministic: RC-28.
+"""KV commands that Consul lacks: counters, key expiry, copy and move.
 
-No clock is read: the time to live of a key is a number beside it, and who counts it is the leader.
+The handlers never read a clock (RC-28). A TTL is stored with its key, and the leader runs the timer.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ _NUMBER: Final = re.compile(rb"\s*([-+]?[0-9]{1,40})\s*").fullmatch
 
 
 class KvAdd(NamedTuple):
-    """Add to a key whose value is a decimal number; a missing one counts as 0.
+    """Add to a key whose value is a decimal integer. A missing key counts as 0.
 
-    Result: the new number; False when ``cas`` did not match; ``Refused``. What holds the key goes on
-    holding it, flags stay.
+    Result: the new number, False if ``cas`` did not match, or ``Refused``. The lock and flags are
+    preserved.
     """
 
     key: bytes
     delta: Annotated[int, between(INT64_MIN, INT64_MAX)]
-    """-2^63 … 2^63-1, and so is the result."""
+    """A signed 64-bit integer. The sum must fit the same range."""
     cas: int | None = None
     ttl_ns: Int63 = 0
-    """0: the key's time goes on as it was."""
+    """The new TTL. With 0, a running TTL continues."""
 
 
 @applies(KvAdd, 31, adds_data=True, idempotent=True)
 def add_to_key(batch: Batch, index: int, command: KvAdd) -> Result:
-    """Add to a number. Adding nothing to a number changes nothing."""
+    """Add to a counter. Adding 0 leaves the stored value unchanged."""
     key, delta, cas, ttl_ns = command
     old, pair = batch.pair(key)
     if not matches(cas, pair):
@@ -63,22 +63,22 @@ def add_to_key(batch: Batch, index: int, command: KvAdd) -> Result:
 
 
 EXPIRE_AT_ONCE_MAX: Final = 1024
-"""Keys that one entry may expire; whoever proposes stays far below."""
+"""Maximum number of keys in one ``KvExpire``. The leader proposes far fewer."""
 
 
 class KvExpire(NamedTuple):
-    """Delete keys whose time is over. Proposed by the leader by its own clock. Result: how many.
+    """Delete keys whose TTL has elapsed on the leader's clock. Result: the number deleted.
 
-    A key that was written since is left alone: its time did not begin at the index given.
+    A key whose TTL has restarted since the proposal is not deleted.
     """
 
     keys: Annotated[tuple[tuple[bytes, int], ...], at_most(EXPIRE_AT_ONCE_MAX)]
-    """Keys, each with the index at which its time began."""
+    """Each key with the index at which its TTL started."""
 
 
 @applies(KvExpire, 32)
 def expire_keys(batch: Batch, index: int, command: KvExpire) -> Steps[Result]:
-    """Delete the keys whose time began when the leader says, and so is over."""
+    """Delete each listed key if its TTL still has the given start index."""
     gone = 0
     for key, since in command.keys:
         old = batch.get(KV + key)
@@ -91,7 +91,7 @@ def expire_keys(batch: Batch, index: int, command: KvExpire) -> Steps[Result]:
 
 
 class _Source(NamedTuple):
-    """One key to copy."""
+    """One key to copy, and its destination."""
 
     key: bytes
     record: bytes
@@ -100,33 +100,32 @@ class _Source(NamedTuple):
 
 
 class KvCopy(NamedTuple):
-    """Copy or move one key, or all under a prefix, in one step. Result: how many; False when ``cas``
-    did not match; ``Refused``, and nothing was done.
+    """Copy or move a key or a tree atomically.
 
-    Everything is read before anything is written, so the two may overlap. What is copied is value, flags
-    and time to live, which begins anew; locks stay where they are.
+    Result: the number of keys, False if ``cas`` did not match, or ``Refused``. All keys are read before
+    any is written, so source and target may overlap. The value, flags and TTL are copied, and the TTL
+    restarts. Locks are not copied.
     """
 
     source: bytes
     target: bytes
     tree: bool
-    """Both are prefixes."""
+    """Treat ``source`` and ``target`` as prefixes."""
     move: bool
-    """The source is deleted. A key that a session holds is not moved."""
+    """Delete the source. The command fails if a source key is locked."""
     overwrite: bool
-    """Else a key that exists where one is to be written refuses the whole. An overwritten key stays
-    locked."""
+    """Allow existing target keys, which otherwise fail the command. An overwritten key keeps its lock."""
     cas: int | None
-    """The target's, of a single key; it allows to overwrite."""
+    """Compare-and-set condition on the target of a single-key copy. It implies ``overwrite``."""
     keys_max: int
     bytes_max: int
     key_bytes_max: int
-    """Bounds, decided before the log (RC-28): number of keys, bytes of keys and values, length of a key."""
+    """Limits on the number of keys, their total size and the key length. The proposer sets them (RC-28)."""
 
 
 @applies(KvCopy, 33, adds_data=True, idempotent=True)
 def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
-    """Copy or move: all, or nothing and why."""
+    """Copy or move all selected keys, or change nothing and return the reason."""
     if (done := (yield from batch.as_prepared(index, command))) is not None:
         return done
     sources = yield from _sources(batch, command)
@@ -158,7 +157,7 @@ def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
 
 
 def _sources(batch: Batch, command: KvCopy) -> Steps[list[_Source] | Refused]:
-    """Read what is to be copied, in byte order; no more of it than the bounds allow."""
+    """Read the keys to copy, in byte order. Stop with ``Refused`` as soon as a limit is exceeded."""
     source, target = command.source, command.target
     found: list[_Source] = []
     if not command.tree:
@@ -171,12 +170,12 @@ def _sources(batch: Batch, command: KvCopy) -> Steps[list[_Source] | Refused]:
         for raw, old in rows:
             key = raw[1:]
             room -= len(raw) + len(old)
-            # One reason for both: which of the two comes first may differ by node.
+            # Both limits have the same error, because nodes can reach them in a different order.
             if room < 0 or len(found) >= command.keys_max:
                 return Refused(RefusalReason.TOO_MUCH)
             found.append(_Source(key, old, decode_key(raw, old), target + key[len(source) :]))
             yield
-    return sorted(found)  # what the batch itself wrote comes first in a scan
+    return sorted(found)  # a batch scan returns the batch's own writes first
 
 
 def _check_sources(sources: list[_Source], command: KvCopy) -> Refused | None:

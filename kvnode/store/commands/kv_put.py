@@ -1,4 +1,4 @@
-"""Sets a key: the hottest step of the store, so it is written flat, without helpers."""
+"""The handler of ``KvSet``. It is the store's hottest path, so helper functions are inlined."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ _PUT: Final = int(Cause.PUT)
 
 
 def put(batch: Batch, index: int, command: tuple[bytes, bytes, int, int | None]) -> Result:
-    """Do what a ``kv.KvSet`` asks for. An identical write changes nothing and keeps ModifyIndex.
+    """Apply a ``kv.KvSet``. An identical write changes nothing and preserves ModifyIndex.
 
-    A plain set resets LockIndex and keeps the session: surprising, and exactly Consul's.
+    A plain set resets LockIndex but preserves the session. This is surprising, but it matches Consul.
     """
     key, value, flags, cas = command
     raw = KV + key
@@ -48,8 +48,8 @@ def put(batch: Batch, index: int, command: tuple[bytes, bytes, int, int | None])
         value_at = 50 + size
         if version != KEY_VERSION:
             if version != KEY_TIMED:
-                raise CorruptLog(f"the record of key {key!r} has an unknown form ({version})")
-            batch.end_ttl(key)  # so the write is none that changes nothing
+                raise CorruptLog(f"the record of key {key!r} has an unknown format ({version})")
+            batch.end_ttl(key)  # removing the TTL is always a change
         elif (
             lock == 0
             and flags == old_flags

@@ -1,9 +1,9 @@
-"""What locks and sessions do to the data. Deterministic: RC-28.
+"""Commands for sessions and locks.
 
-Time is judged by the leader, before the log: it refuses a lock while its own clock says that a
-lock-delay runs, and proposes the end of a session whose TTL has passed. What is left to be decided here
-is what the leader could not see yet: a lock that stands in the log *behind* the end of a session was
-judged without it, and is refused for its lock-delay's sake (``KvLock.as_of``).
+The handlers never read a clock (RC-28). The leader rejects a lock during a lock-delay before proposing
+it, and proposes the destruction of expired sessions. One case remains for the handlers: if a session is
+destroyed after the leader checked a lock but before the lock is applied, the new lock-delay makes the
+lock fail (``KvLock.as_of``).
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ from kvnode.store.results import RefusalReason, Refused, Result
 
 
 def matches(cas: int | None, pair: KVPair | None) -> bool:
-    """Whether a key is as a condition wants it, see ``KvSet.cas``."""
+    """Whether a key satisfies a compare-and-set condition (see ``KvSet.cas``)."""
     return cas is None or cas == (0 if pair is None else pair.modify_index)
 
 
 class PutMode(IntEnum):
-    """What a ``KvPut`` does with the lock. The numbers are on disk."""
+    """The effect of a ``KvPut`` on the key's lock. The numbers are stored on disk."""
 
     SET = 0
     LOCK = 1
@@ -64,27 +64,26 @@ class PutMode(IntEnum):
 
 
 class KvPut(NamedTuple):
-    """Set, lock or release a key, with a time to live, with a condition, or without its value.
+    """Set, lock or release a key, optionally with a TTL or a condition, or without changing its value.
 
-    Result: as of ``KvSet``, ``KvLock`` or ``KvUnlock``; False also when ``cas`` did not match.
+    Result: as for ``KvSet``, ``KvLock`` or ``KvUnlock``. It is also False if ``cas`` did not match.
     """
 
     key: bytes
     value: bytes
     flags: int = 0
-    """0 … 2^64-1."""
+    """An unsigned 64-bit integer."""
     cas: int | None = None
-    """As ``KvSet.cas``, in every mode."""
+    """See ``KvSet.cas``. It applies in every mode."""
     session: Annotated[str, is_ascii] = ""
-    """Of ``LOCK`` and ``UNLOCK``."""
+    """The session ID for ``LOCK`` and ``UNLOCK``."""
     mode: Annotated[int, one_of(*PutMode)] = PutMode.SET
     keep: bool = False
-    """Leave value and flags as they are; a missing key gets those given."""
+    """Preserve the value and flags of an existing key."""
     ttl_ns: Int63 = 0
-    """For so long the key lives, from this entry on; 0: it does not expire. Counted by the leader,
-    never here."""
+    """The TTL, which starts with this entry, or 0 for none. The leader runs the timer."""
     as_of: int = 0
-    """As ``KvLock.as_of``."""
+    """See ``KvLock.as_of``."""
 
 
 _CAUSES: Final[dict[int, Cause]] = {
@@ -105,7 +104,7 @@ def put_key(batch: Batch, index: int, command: KvPut) -> Result:
     holder = pair.session if pair is not None else ""
     if mode == PutMode.LOCK:
         taken = take_lock(batch, key, pair, session, as_of)
-        if taken is None or taken is False:  # which 0 is not
+        if taken is None or taken is False:  # 0 is a valid LockIndex
             return Result(taken, index)
         lock_index, holder = taken, session
     elif mode == PutMode.UNLOCK:
@@ -125,23 +124,24 @@ def put_key(batch: Batch, index: int, command: KvPut) -> Result:
 class KvLock(NamedTuple):
     """Lock a key for a session and set it (Consul kv API, PUT ``?acquire``).
 
-    Result: True; False when another session holds it, or a lock-delay is on it that the leader had not
-    seen when it proposed this; None when there is no such session.
+    Result: True on success, or None if the session does not exist. False if another session holds the
+    key, or if a lock-delay began after ``as_of``.
     """
 
     key: bytes
     value: bytes
     session: str
     flags: int = 0
-    """0 … 2^64-1."""
+    """An unsigned 64-bit integer."""
     as_of: int = 0
-    """Set by the leader as it proposes: the index up to which it has judged lock-delays by its own
-    clock. A lock-delay that began after it refuses the lock, whatever the time (RC-62)."""
+    """The index up to which the leader checked lock-delays when it proposed the command. A lock-delay
+    that began later makes the lock fail, regardless of the time (RC-62).
+    """
 
 
 @applies(KvLock, 5, adds_data=True, idempotent=True)
 def lock_key(batch: Batch, index: int, command: KvLock) -> Result:
-    """Lock a key and set it. The holder may do it again: then only value and flags change."""
+    """Lock a key and set it. If the session already holds the lock, only the value and flags change."""
     key, value, session, flags, as_of = command
     put = KvPut(key, value, flags, None, session, PutMode.LOCK, as_of=as_of)
     return put_key(batch, index, put)
@@ -150,11 +150,11 @@ def lock_key(batch: Batch, index: int, command: KvLock) -> Result:
 def take_lock(
     batch: Batch, key: bytes, pair: KVPair | None, session: str, as_of: int
 ) -> int | None:
-    """Let a session hold a key, which is ``pair`` now; whoever asks writes the key afterwards.
+    """Acquire the lock on a key whose current state is ``pair``. The caller must then write the key.
 
     Returns:
-        The LockIndex that the key has then; or, and nothing is done: False when another session holds
-        it or its lock-delay runs, None when there is no such session.
+        The key's new LockIndex. False if another session holds the key or a lock-delay is in effect,
+        and None if the session does not exist; nothing changes in these cases.
     """
     holder = session.encode()
     if not exists(batch, holder):
@@ -175,7 +175,7 @@ def take_lock(
 class KvUnlock(NamedTuple):
     """Release a key and set it (Consul kv API, PUT ``?release``).
 
-    Result: True; False when this very session does not hold it.
+    Result: True, or False if this session does not hold the key.
     """
 
     key: bytes
@@ -186,7 +186,7 @@ class KvUnlock(NamedTuple):
 
 @applies(KvUnlock, 6, idempotent=True)
 def unlock_key(batch: Batch, index: int, command: KvUnlock) -> Result:
-    """Release a key that this session holds, and set it. LockIndex stays, and there is no lock-delay."""
+    """Release a key and set it. LockIndex is preserved, and no lock-delay starts."""
     key, value, session, flags = command
     return put_key(batch, index, KvPut(key, value, flags, None, session, PutMode.UNLOCK))
 
@@ -197,41 +197,41 @@ def exists(batch: Batch, session_id: bytes) -> bool:
 
 
 CHECKS_MAX: Final = 0xFFFF
-"""Of each kind that a session may name: what its record can count."""
+"""Maximum number of node checks, and of service checks, that a session record can hold."""
 
 
 class SessionCreate(NamedTuple):
-    """Begin a session. Result: True; False when there is one with this id already; ``Refused`` when its
-    node or one of its checks is missing, or a check is critical.
+    """Create a session.
 
-    The id is made by whoever proposes, so that all nodes agree (RC-28). What may be asked for (TTL,
-    behaviour, checks) is judged before the log.
+    Result: True, or False if the ID is in use. ``Refused`` if the node or a check is missing, or a
+    check is critical. The proposer generates the ID, so that all nodes agree (RC-28), and validates the
+    TTL, behavior and checks.
     """
 
     session_id: SessionId
     name: str
     node: str
-    """Name of the node that it belongs to."""
+    """Name of the node that the session belongs to."""
     lock_delay_ns: Signed
-    """For as long the keys that it held cannot be locked after its end; more than 60 s acts as 60 s."""
+    """How long its keys cannot be locked after the session is invalidated. Capped at 60 s."""
     behavior: Annotated[int, one_of(RELEASE, DELETE)]
-    """What its end does to the keys that it holds, see ``records.RELEASE`` and ``records.DELETE``."""
+    """The effect of invalidation on its keys: ``records.RELEASE`` or ``records.DELETE``."""
     ttl: str
-    """As the client wrote it; empty: none."""
+    """The TTL as the client wrote it, or empty."""
     ttl_ns: Int63
-    """0: it does not expire. Counted by the leader, never here (RC-61)."""
+    """The TTL, or 0 for none. The leader runs the timer (RC-61)."""
     node_checks: Annotated[tuple[str, ...], at_most(CHECKS_MAX)]
     service_checks: Annotated[tuple[tuple[str, str], ...], at_most(CHECKS_MAX)]
     """Pairs of id and namespace."""
     checked: bool = False
-    """Node and checks must be in the registry. Entries from before there was one are not judged by it."""
+    """Require the node and checks to be in the catalog. False in entries that predate the catalog."""
 
 
 @applies(SessionCreate, 7, adds_data=True, idempotent=True)
 def create_session(batch: Batch, index: int, command: SessionCreate) -> Result:
-    """Begin a session, if its node and its checks are there and none is critical."""
+    """Create a session if its node and checks exist and no check is critical."""
     fields = command._asdict()
-    refusal = _refusal(batch, command) if fields.pop("checked") else ""
+    refusal = _catalog_error(batch, command) if fields.pop("checked") else ""
     if refusal:
         return Result(Refused(RefusalReason.REGISTRY, key=refusal.encode()), index)
     session = Session(**fields, create_index=index, modify_index=index)
@@ -247,7 +247,7 @@ def create_session(batch: Batch, index: int, command: SessionCreate) -> Result:
     return Result(True, index)
 
 
-def _refusal(batch: Batch, command: SessionCreate) -> str:
+def _catalog_error(batch: Batch, command: SessionCreate) -> str:
     if batch.get(node_key(command.node)) is None:
         return "Missing node registration"
     for check in (*command.node_checks, *(name for name, _ in command.service_checks)):
@@ -261,10 +261,9 @@ def _refusal(batch: Batch, command: SessionCreate) -> str:
 
 
 class SessionDestroy(NamedTuple):
-    """End a session, because a client says so or its time is over. Result: True, also
-    when there is none.
+    """Destroy a session on request or because its TTL has elapsed. Result: True, even if it is missing.
 
-    Every key that it holds is released or deleted in this one entry, and its lock-delay begins.
+    The same entry releases or deletes every key that the session holds, and starts the lock-delay.
     """
 
     session_id: SessionId
@@ -272,7 +271,7 @@ class SessionDestroy(NamedTuple):
 
 @applies(SessionDestroy, 8, idempotent=True)
 def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[Result]:
-    """End a session: what it holds is released or deleted, and cannot be locked for a while."""
+    """Destroy a session, release or delete its keys, and start their lock-delays."""
     if (done := (yield from batch.as_prepared(index, command))) is not None:
         return done
     holder = command.session_id.encode("ascii")
@@ -291,7 +290,7 @@ def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[
             yield
     held.sort()
     for key in held:
-        _let_go(batch, index, key, session)
+        _release_or_delete(batch, index, key, session)
         if delay_ns > 0:
             batch.delay(key, index, delay_ns)
         yield
@@ -303,11 +302,11 @@ def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[
     return Result(True, index)
 
 
-def _let_go(batch: Batch, index: int, key: bytes, session: Session) -> None:
+def _release_or_delete(batch: Batch, index: int, key: bytes, session: Session) -> None:
     raw, holder = KV + key, session.session_id.encode("ascii")
     old = batch.get(raw)
     if old is None or holder_of(old) != holder:
-        raise CorruptLog(f"session {session.session_id} should hold {key!r}, and does not")
+        raise CorruptLog(f"session {session.session_id} is listed as holding {key!r}, but does not")
     if session.behavior == DELETE:
         drop_key(batch, index, key, old, Cause.SESSION_END)
         return
@@ -317,8 +316,9 @@ def _let_go(batch: Batch, index: int, key: bytes, session: Session) -> None:
 
 
 class ReapLockDelays(NamedTuple):
-    """Forget the lock-delays that began up to ``upto``. Proposed by the leader once they are over by
-    its own clock. Result: the number reaped.
+    """Remove the lock-delays that began at an index up to ``upto``. Result: the number removed.
+
+    The leader proposes this command once they have elapsed on its clock.
     """
 
     upto: int
@@ -326,14 +326,14 @@ class ReapLockDelays(NamedTuple):
 
 @applies(ReapLockDelays, 9)
 def reap_delays(batch: Batch, index: int, command: ReapLockDelays) -> Steps[Result]:
-    """Forget lock-delays that are over, oldest first; no index moves."""
+    """Remove elapsed lock-delays without advancing any table index."""
     reaped = 0
     with closing(batch.scan(DELAY_ORDER, order_stop(command.upto, DELAY_ORDER))) as rows:
         for row, _ in rows:
             _, raw = decode_order_key(row)
             old = batch.get(raw)
             if old is None:
-                raise CorruptLog(f"the lock-delays' order names {raw!r}: not there")
+                raise CorruptLog(f"the age table refers to the missing lock-delay {raw!r}")
             batch.end_delay(raw, old)
             reaped += 1
             yield

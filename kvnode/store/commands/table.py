@@ -1,6 +1,7 @@
-"""The tables of ``commands``, complete: whoever looks up a command of any kind takes them from here.
+"""The complete command tables.
 
-Every module that declares commands is named here.
+The tables in ``base`` are filled as command modules are imported. This module imports all of them, so
+use it to look up a command of any kind.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Transactions: several operations in one entry, all or nothing (RC-66). ``txn_run`` runs them."""
+"""The transaction command: several operations in one atomic entry (RC-66). ``txn_apply`` executes it."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from kvnode.store.encoding.catalog import AnyRecord
 from kvnode.store.encoding.validation import one_of
 
 PAIR_OVERHEAD: Final = 64
-"""Bytes counted per returned pair besides its key and value."""
+"""Bytes counted for each returned pair in addition to its key and value."""
 HIDDEN_LEVEL: Final = 2
 """The feature level that ``Txn.hidden`` requires."""
 
 
 class Verb(IntEnum):
-    """What one operation of a transaction does. The numbers are on disk."""
+    """The type of a transaction operation. The numbers are stored on disk."""
 
     UNKNOWN = 0
-    """Only for an operation that is evaluated and never proposed: it always fails."""
+    """Always fails. It occurs only in transactions that are evaluated locally and never proposed."""
     SET = 1
     CAS = 2
     LOCK = 3
@@ -39,7 +39,7 @@ ADDING_VERBS: Final = frozenset({Verb.SET, Verb.CAS, Verb.LOCK})
 WRITING_VERBS: Final = frozenset(
     {*ADDING_VERBS, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_TREE, Verb.DELETE_CAS}
 )
-"""A transaction with none of these is a read."""
+"""A transaction without any of these verbs is read-only."""
 
 
 def _is_one_record(value: object) -> bool:
@@ -48,7 +48,7 @@ def _is_one_record(value: object) -> bool:
 
 @since(record=1)
 class TxnOp(NamedTuple):
-    """One operation, on keys or on the registry; what a verb does not use is ignored."""
+    """One operation on keys or on the catalog. Fields that the verb does not use are ignored."""
 
     verb: Annotated[int, one_of(*(set(Verb) - {Verb.UNKNOWN}))]
     key: bytes
@@ -63,13 +63,15 @@ class TxnOp(NamedTuple):
 
 @since(hidden=HIDDEN_LEVEL)
 class Txn(NamedTuple):
-    """Several operations, all or nothing (RC-66). Result: a ``TxnOutcome``."""
+    """Several operations that are applied atomically (RC-66). Result: a ``TxnOutcome``."""
 
     ops: tuple[TxnOp, ...]
     read_bytes_max: int
-    """Of what its gets may return in all; more fails it. Decided before the log (RC-28)."""
+    """The transaction fails if its reads return more bytes in total. The proposer sets the limit
+    (RC-28).
+    """
     as_of: int = 0
-    """As ``KvLock.as_of``."""
+    """See ``KvLock.as_of``."""
     hidden: tuple[tuple[bytes, bytes], ...] = ()
     """Key ranges that ``get-tree`` skips because the caller may not read them, sorted and disjoint.
 

@@ -1,7 +1,8 @@
-"""Runs transactions (RC-66). Deterministic: RC-28.
+"""Execution of transactions (RC-66).
 
-The operations run in order on a part of the batch, each sees what those before it did, and the part is
-merged only if none failed. All of them run in any case, so that every one that fails is told.
+The operations run in order on a forked batch, so each one sees the writes of the earlier ones. The fork
+is merged only if all succeed. Execution continues after a failure, so that every failed operation is
+reported.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome, T
     Txn, 10, adds_data=lambda txn: any(op[0] in ADDING_VERBS for op in txn.ops), idempotent=True
 )
 def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
-    """Run a transaction as the entry ``index``."""
+    """Apply a transaction, and merge its writes if no operation failed."""
     part = batch.fork()
-    if batch.prepared is not None and all(op.record is None for op in command.ops):
-        part.prepared = partial(batch.prepared, named=[KV + op.key for op in command.ops])
+    if batch.precomputed is not None and all(op.record is None for op in command.ops):
+        part.precomputed = partial(batch.precomputed, named=[KV + op.key for op in command.ops])
     outcome = yield from evaluate(part, index, command)
     if not outcome.errors:
         batch.merge(part)
@@ -43,7 +44,7 @@ def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
 
 
 def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
-    """Run the operations on ``batch``; whether anything is kept of them is the caller's business."""
+    """Run the operations on ``batch``. The caller decides whether to commit the writes."""
     run = _Run(batch, index, command)
     for position, op in enumerate(command.ops):
         if op[0] == Verb.DELETE_TREE:
@@ -51,7 +52,7 @@ def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
             continue
         step = _STEPS.get(op[0])
         if op.record is not None:
-            reason = yield from _on_registry(run, op, op.record)
+            reason = yield from _catalog_operation(run, op, op.record)
         elif op[0] == Verb.GET_TREE:
             reason = yield from _get_tree(run, op)
         else:
@@ -72,9 +73,19 @@ def _fail(reason: TxnErrorReason, detail: int | str = 0) -> _Failure:
 
 
 class _Run:
-    """One transaction under way."""
+    """The state of a running transaction."""
 
-    __slots__ = ("_room", "as_of", "batch", "errors", "hidden", "ids", "index", "pairs", "records")
+    __slots__ = (
+        "_bytes_left",
+        "as_of",
+        "batch",
+        "errors",
+        "hidden",
+        "ids",
+        "index",
+        "pairs",
+        "records",
+    )
 
     def __init__(self, batch: Batch, index: int, command: Txn) -> None:
         self.batch = batch
@@ -85,34 +96,34 @@ class _Run:
         self.records: list[TxnRecord] = []
         self.errors: list[TxnError] = []
         self.ids: dict[bytes, bytes] = {}
-        """See ``find_by_id``."""
-        self._room = command.read_bytes_max
+        """The cache for ``find_by_id``."""
+        self._bytes_left = command.read_bytes_max
 
     def written(self, key: bytes) -> None:
-        """Return what a key has become, without its value."""
+        """Add a key to the results, without its value."""
         raw = KV + key
         record = self.batch.get(raw)
         assert record is not None, "it was just written, or read"
         self.pairs.append(decode_key(raw, record, with_value=False))
 
     def read(self, pair: KVPair) -> _Failure | None:
-        """Return a pair with its value, if there is still room."""
-        self._room -= len(pair.key) + len(pair.value) + PAIR_OVERHEAD
-        if self._room < 0:
+        """Add a key and its value to the results, or fail if that exceeds the size limit."""
+        self._bytes_left -= len(pair.key) + len(pair.value) + PAIR_OVERHEAD
+        if self._bytes_left < 0:
             return _fail(TxnErrorReason.TOO_LARGE)
         self.pairs.append(pair)
         return None
 
     def found(self, record: Record) -> _Failure | None:
-        """Return a node, service or check, if there is still room."""
-        self._room -= len(pack(as_written(record))) + PAIR_OVERHEAD
-        if self._room < 0:
+        """Add a node, service or check to the results, or fail if that exceeds the size limit."""
+        self._bytes_left -= len(pack(as_written(record))) + PAIR_OVERHEAD
+        if self._bytes_left < 0:
             return _fail(TxnErrorReason.TOO_LARGE)
         self.records.append(TxnRecord(len(self.pairs), AnyRecord.of(record)))
         return None
 
 
-def _on_registry(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failure | None]:
+def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failure | None]:
     """Set, get or delete a node, service or check."""
     batch, verb = run.batch, op.verb
     if verb != Verb.GET:
@@ -198,7 +209,7 @@ def _get_tree(run: _Run, op: TxnOp) -> Steps[_Failure | None]:
                     return failure
                 yield
         yield
-    # What the batch itself wrote comes first in a scan.
+    # A batch scan returns the batch's own writes first.
     run.pairs[len(run.pairs) - len(found) :] = sorted(found)
     return None
 

@@ -1,9 +1,9 @@
-"""The registry's rows: nodes, services, checks, and the indexes of reads of them.
+"""The records of the catalog: nodes, services and checks.
 
-As in Consul, names are found without regard to (ASCII) case and keep the case that they were given. A raw
-key is a table byte and folded names joined by NUL, which no name may hold: so rows stand in the order in
-which Consul lists them. A record is its mark, a version, and the fields in a small self-describing form;
-new fields go to the end with a default, so that older records can still be read.
+As in Consul, names are case-preserving, and lookups ignore ASCII case. A raw key is a table byte
+followed by lowercased names joined with NUL, which names cannot contain, so rows sort in the order in
+which Consul lists them. A record is its mark, a version and the fields in a self-describing format
+(``results.pack``). Append new fields at the end, with a default, so that older records remain readable.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NODE_INDEX: Final = "nodes"
 SERVICE_INDEX: Final = "services"
 CHECK_INDEX: Final = "checks"
 EXTINCTION_INDEX: Final = "service_last_extinction"
-"""Index at which a service lost its last instance."""
+"""Name of the index at which a service most recently lost its last instance."""
 
 PASSING: Final = "passing"
 WARNING: Final = "warning"
@@ -39,15 +39,17 @@ CRITICAL: Final = "critical"
 MEMBER_CHECK: Final = "serfHealth"
 """The check that every member has, and that sessions are bound to by default."""
 MEMBER_SERVICE: Final = "consul"
-"""Name and id of the service that every member is an instance of."""
+"""Name and ID of the service that is registered for every member."""
 
 VERSION: Final = 1
 
 DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Records that are remembered in decoded form, which takes some five times as much memory."""
+"""Total encoded size of the records in ``DecodedRows``. Decoded, they take about five times as much
+memory.
+"""
 
 _ID_HEAD: Final = Struct(f"<{MARK_BYTES + 7}xI")
-"""A node's record up to its id: mark, version, tag and size of the tuple, the tag of the text; its size."""
+"""The start of a node record: mark, version, tuple tag and size, string tag, and the length of the ID."""
 
 Pairs = tuple[tuple[str, str], ...]
 
@@ -74,13 +76,13 @@ class Service(NamedTuple):
     name: FullName
     tags: tuple[str, ...] = ()
     address: str = ""
-    """Empty: the node's."""
+    """If empty, the node's address applies."""
     tagged_addresses: tuple[tuple[str, str, Signed], ...] = ()
     """Name, address, port."""
     meta: Pairs = ()
     port: Signed = 0
     weights: tuple[Signed, Signed] = (1, 1)
-    """While passing, while warning."""
+    """The weights while passing and while warning."""
     enable_tag_override: bool = False
     create_index: Signed = 0
     modify_index: Signed = 0
@@ -95,7 +97,9 @@ class Service(NamedTuple):
     failures_before_critical=1,
 )
 class CheckDefinition(NamedTuple):
-    """What a check looks at, and when. All zero: somebody else says what it found."""
+    """The target and schedule of a health check. All defaults mean that the status is updated
+    externally.
+    """
 
     http: str = ""
     """A URL."""
@@ -108,17 +112,17 @@ class CheckDefinition(NamedTuple):
     interval_ns: Int63 = 0
     timeout_ns: Int63 = 0
     deregister_ns: Int63 = 0
-    """A service that has been critical for so long is deregistered; 0: never."""
+    """Deregister the service after the check has been critical for this long. 0 disables this."""
     ttl_ns: Int63 = 0
     disable_redirects: bool = False
-    """A redirect is an answer like any other."""
+    """Treat a redirect as the final response."""
     tls_server_name: str = ""
-    """Whose certificate is expected; empty: the host's that is asked."""
+    """The name expected in the server's certificate. Defaults to the target host."""
     tcp_use_tls: bool = False
     success_before_passing: Int63 = 0
-    """So many looks in a row have to succeed before the check passes again; 0: one."""
+    """Consecutive successes required before the check passes again. 0 acts as 1."""
     failures_before_warning: Int63 = 0
-    """Likewise before it warns; 0: it does not."""
+    """Consecutive failures before the status becomes ``warning``. 0 skips that status."""
     failures_before_critical: Int63 = 0
 
 
@@ -130,19 +134,21 @@ class Check(NamedTuple):
     """Unique on its node."""
     name: str
     status: str = CRITICAL
-    """``passing``, ``warning``, ``critical``, or whatever was registered with the catalog."""
+    """``passing``, ``warning``, ``critical``, or any string that was registered through the catalog API."""
     notes: str = ""
     output: str = ""
     service_id: Name = ""
-    """Empty: a check of the node."""
+    """Empty for a node check."""
     service_name: str = ""
     service_tags: tuple[str, ...] = ()
     type: str = ""
-    """``ttl``, ``http``, ``tcp``, ``maintenance`` or nothing."""
+    """``ttl``, ``http``, ``tcp``, ``maintenance`` or empty."""
     definition: CheckDefinition = CheckDefinition()
     is_local: bool = False
-    """Registered with an agent, or made by the leader: this cluster times and performs it, and its
-    definition is not shown. Else whoever registered it with the catalog keeps it up to date."""
+    """True if the check was registered through the agent API or by the leader. The cluster runs such a
+    check and does not expose its definition. Other checks are updated by the client that registered
+    them.
+    """
     create_index: Signed = 0
     modify_index: Signed = 0
 
@@ -152,7 +158,7 @@ Record = Node | Service | Check
 
 @since(1)
 class AnyRecord(NamedTuple):
-    """A node, a service or a check: one of them, and None for the others."""
+    """A union of node, service and check. Exactly one field is set."""
 
     node: Node | None = None
     service: Service | None = None
@@ -160,7 +166,7 @@ class AnyRecord(NamedTuple):
 
     @classmethod
     def of(cls, record: Record) -> AnyRecord:
-        """Hold this one."""
+        """Wrap a node, service or check."""
         match record:
             case Node():
                 return cls(node=record)
@@ -171,14 +177,14 @@ class AnyRecord(NamedTuple):
 
     @property
     def one(self) -> Record:
-        """The one that it is."""
+        """The field that is set."""
         found = self.node or self.service or self.check
-        assert found is not None, "it is one of them"
+        assert found is not None, "one field must be set"
         return found
 
 
 def fold(*names: str) -> bytes:
-    """Return what stands behind the table byte for these names; ASCII letters lose their case."""
+    """Lowercase the ASCII letters of the names and join them with NUL, for use in a raw key."""
     return b"\0".join([name.encode("utf-8", "surrogateescape").lower() for name in names])
 
 
@@ -206,32 +212,31 @@ def bound_keys(session: Session) -> set[bytes]:
 
 
 def encode_record(raw: bytes, record: Record) -> bytes:
-    """Build a record.
+    """Encode a node, service or check.
 
     Raises:
-        TypeError, ValueError: A field is of a type that cannot be stored.
+        TypeError, ValueError: A field has a type that cannot be stored.
     """
     return marked(raw, bytes((VERSION,)) + pack(as_written(record)))
 
 
 def folded_id(record: bytes) -> bytes:
-    """Return the id in the record of a node as ``fold`` does, without decoding the rest."""
+    """Return the lowercased ID from a node record without decoding the other fields."""
     begin = _ID_HEAD.size
     return record[begin : begin + _ID_HEAD.unpack_from(record)[0]].lower()
 
 
 def _decode(kind: Any, record: bytes) -> Any:
     if len(record) <= MARK_BYTES or record[MARK_BYTES] != VERSION:
-        raise CorruptLog("it has an unknown form")
+        raise CorruptLog("unknown format")
     return constructor(kind)(*unpack(record[MARK_BYTES + 1 :]))
 
 
 class DecodedRows:
-    """Rows in decoded form: lists of services are read again and again, and decoding a record takes as long
-    as fifty look-ups.
+    """A cache of decoded rows. Services are listed often, and decoding costs as much as fifty lookups.
 
-    A row's new record takes the place of its old one, so a check that reports every few seconds takes up no
-    more memory than one that never does. Several threads may use it; its size is then a little off.
+    A row's new record replaces its old one, so frequently updated checks use no additional memory. The
+    cache may be used from several threads, although its size then becomes approximate.
     """
 
     __slots__ = ("_rows", "bytes")
@@ -239,13 +244,13 @@ class DecodedRows:
     def __init__(self) -> None:
         self._rows: dict[bytes, tuple[bytes, Any]] = {}
         self.bytes = 0
-        """Of the records."""
+        """Total size of the encoded records."""
 
     def read(self, kind: Any, raw: bytes, record: bytes) -> Any:
-        """Decode a record of ``kind``, or remember what it was.
+        """Return the decoded record, from the cache if possible.
 
         Raises:
-            CorruptLog: It is none of a known version.
+            CorruptLog: The record is corrupt or has an unknown version.
         """
         known = self._rows.get(raw)
         if known is not None and known[0] == record:
@@ -253,17 +258,17 @@ class DecodedRows:
         try:
             decoded = _decode(kind, record)
         except (CorruptLog, TypeError) as error:
-            raise CorruptLog(f"the row {raw!r} of the registry is not readable: {error}") from error
+            raise CorruptLog(f"the catalog row {raw!r} is corrupt: {error}") from error
         self.forget(raw)
         if self.bytes + len(record) > DECODED_BYTES_MAX:
-            # All at once: of rows that are read in turn, the oldest is the next one to be wanted.
+            # Clear everything. LRU would not help, because repeated scans need the oldest row next.
             self._rows, self.bytes = {}, 0
         self._rows[raw] = record, decoded
         self.bytes += len(record)
         return decoded
 
     def forget(self, raw: bytes) -> None:
-        """A row has changed, or is gone."""
+        """Evict a row that was changed or deleted."""
         known = self._rows.pop(raw, None)
         if known is not None:
             self.bytes -= len(known[0])

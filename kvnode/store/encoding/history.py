@@ -1,7 +1,7 @@
-"""How the window of changes looks as bytes: two rows for each change, see ``history``.
+"""The encoding of the change history (see ``commands.history``). Each change has two rows.
 
-The row by index is small, so that who looks for the changes of a few keys, or trims, reads no values. The row
-by key holds the old record, so that a key's past is read in one go.
+The row ordered by index is small, so that trims and feeds of a few keys need not read values. The row
+ordered by key, the *revision*, holds the previous record, so that one scan reads a key's history.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from kvnode.store.encoding.records import CHANGES, REVISIONS
 
 REVISION_VERSION: Final = 1
 REVISION_HEAD: Final = Struct("<BBI")
-"""Version, cause, checksum; then the key's former record, empty when there was none. That record has a
-mark of its own, so the checksum is only over the raw key, the cause, and the record's length."""
+"""Version, cause and checksum. The key's previous record follows, if there was one. That record has its
+own mark, so the checksum covers only the raw key, the cause and the record's length.
+"""
 CHANGE_OVERHEAD: Final = 8
-"""Bytes of a change besides twice its raw key and the row of its revision: two lengths."""
+"""Bytes counted for two length fields in each change (see ``change_bytes``)."""
 INDEX_MAX: Final = (1 << 64) - 1
 
 _SIZE: Final = Struct("<I")
@@ -49,31 +50,31 @@ def decode_change_key(raw: bytes) -> tuple[int, bytes]:
 
 
 def encode_change(size: int) -> bytes:
-    """Return the row of a change whose revision is so long."""
+    """Encode a row of ``CHANGES``, which holds the size of the matching revision."""
     return _SIZE.pack(size)
 
 
 def decode_change(raw: bytes, record: bytes) -> int:
-    """Return how long the row of a change's revision is.
+    """Return the revision size that a row of ``CHANGES`` holds.
 
     Raises:
-        CorruptLog: It is no such row.
+        CorruptLog: The row has the wrong length.
     """
     if len(record) != _SIZE.size:
-        raise CorruptLog(f"the change {raw!r} has an unknown form")
+        raise CorruptLog(f"the change {raw!r} has an unknown format")
     size: int = _SIZE.unpack(record)[0]
     return size
 
 
 def change_bytes(raw: bytes, size: int) -> int:
-    """How much a change counts towards the bound on history; ``size`` is of its revision."""
+    """Return the bytes that a change counts toward the history limit. ``size`` is that of its revision."""
     return 2 * len(raw) + size + CHANGE_OVERHEAD
 
 
 def revision_key(key: bytes, index: int) -> bytes:
     """Return the raw key of ``REVISIONS`` for a key that changed at ``index``.
 
-    The key's length stands before it, so that no other key's rows lie between its own.
+    The key is prefixed with its length, which keeps all rows of one key adjacent.
     """
     return b"%b%b%b%b" % (REVISIONS, _WIDTH.pack(len(key)), key, _ORDER.pack(index))
 
@@ -82,10 +83,10 @@ def decode_revision_key(raw: bytes) -> tuple[bytes, int]:
     """Return key and index, the inverse of ``revision_key``.
 
     Raises:
-        CorruptLog: The raw key is not as long as it says.
+        CorruptLog: The raw key does not match its length prefix.
     """
     if len(raw) < 13 or len(raw) != 13 + _WIDTH.unpack_from(raw, 1)[0]:
-        raise CorruptLog(f"the revision {raw!r} is not as long as it says")
+        raise CorruptLog(f"the revision {raw!r} has the wrong length")
     index: int = _ORDER.unpack_from(raw, len(raw) - 8)[0]
     return raw[5:-8], index
 
@@ -96,18 +97,18 @@ def encode_revision(raw: bytes, cause: int, old: bytes) -> bytes:
 
 
 def revision_size(old: bytes) -> int:
-    """Return how long the row of a revision with this old record is."""
+    """Return the size of a revision that holds the record ``old``."""
     return REVISION_HEAD.size + len(old)
 
 
 def decode_revision(raw: bytes, record: bytes) -> tuple[int, bytes]:
-    """Return what caused a change, and the key's record before it; empty: there was none.
+    """Return the cause of a change and the key's previous record, which is empty for a new key.
 
     Raises:
-        CorruptLog: It is no revision of a known version.
+        CorruptLog: The revision is corrupt or has an unknown version.
     """
     if len(record) < REVISION_HEAD.size or record[0] != REVISION_VERSION:
-        raise CorruptLog(f"the revision {raw!r} has an unknown form")
+        raise CorruptLog(f"the revision {raw!r} has an unknown format")
     _, cause, checksum = REVISION_HEAD.unpack_from(record)
     if checksum != revision_sum(raw, cause, len(record) - REVISION_HEAD.size):
         raise CorruptLog(f"the revision {raw!r} does not match its checksum")

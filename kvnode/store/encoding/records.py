@@ -1,10 +1,11 @@
-"""How the store's data looks as bytes: raw keys by table, records, and the meta record.
+"""The store's tables, raw keys and record formats.
 
-A raw key is one table byte and the table's own key; an engine holds nothing else, except the one meta
-record. Numbers inside records are little-endian; numbers inside *keys* are big-endian, so that bytes
-order as the numbers do. Every record that counts for the digest starts with its *mark*: 16 bytes of
-BLAKE2b over its raw key and body. The store's digest is the sum of all marks modulo 2^128, so a write
-needs to hash only the new record: the old mark is read, not computed again.
+A raw key is one table byte followed by the key within that table. Numbers in records are little-endian.
+Numbers in *keys* are big-endian, so that byte order equals numeric order.
+
+Every record that is part of the digest starts with its *mark*, a 16-byte BLAKE2b hash of its raw key
+and body. The store's digest is the sum of all marks modulo 2^128. A write therefore hashes only the new
+record and subtracts the stored mark of the old one.
 """
 
 from __future__ import annotations
@@ -22,18 +23,21 @@ from kvnode.errors import CorruptLog
 T = TypeVar("T")
 
 named: Final = tuple.__new__
-"""Makes a named tuple of all its fields, without the interpreted function that its class calls."""
+"""Constructs a named tuple from a tuple of all fields, bypassing the class's slower ``__new__``."""
 
 KV: Final = b"k"
 """Table of keys: ``k`` + key -> key record."""
 TOMBSTONES: Final = b"g"
 """Tombstones of single keys: ``g`` + key -> tombstone record."""
 TREE_TOMBSTONES: Final = b"t"
-"""Tombstones of deleted trees: ``t`` + prefix -> tombstone record. A table of its own, because a tree's
-tombstone also speaks for every prefix below it."""
+"""Tombstones of deleted trees: ``t`` + prefix -> tombstone record. They have their own table because a
+tree's tombstone also applies to every longer prefix.
+"""
 TOMBSTONE_ORDER: Final = b"o"
-"""Tombstones by age: ``o`` + index as 8 big-endian bytes + table byte + key -> empty. Derived from the two
-tables above, so that reaping costs what it reaps; it has no marks and is not in the digest."""
+"""Tombstones by age: ``o`` + index as 8 big-endian bytes + table byte + key -> empty. It lets a reap
+read only the tombstones that it removes. It is derived from the two tables above and is not part of the
+digest.
+"""
 META_KEY: Final = b"m"
 """The one meta record, see ``Meta``."""
 SESSIONS: Final = b"s"
@@ -41,29 +45,33 @@ SESSIONS: Final = b"s"
 HELD: Final = b"h"
 """Keys by the session that holds them: ``h`` + id + key -> empty. Derived from the keys."""
 DELAYS: Final = b"d"
-"""Lock-delays: ``d`` + key -> delay record. It says at which index the delay began and how
-long it is, and never what time it is: each node's clock starts when it learns of it (RC-62)."""
+"""Lock-delays: ``d`` + key -> start index and duration. No wall-clock time is stored; each node starts
+its timer when it learns of the delay (RC-62).
+"""
 DELAY_ORDER: Final = b"e"
 """Lock-delays by age, as ``TOMBSTONE_ORDER``: ``e`` + index as 8 big-endian bytes + ``d`` + key -> empty."""
 PARAMETERS: Final = b"p"
-"""Parameters of the cluster: ``p`` + name of the group -> record, see ``control``."""
+"""Cluster parameters: ``p`` + group name -> record (see ``commands.cluster``)."""
 EVENTS: Final = b"v"
-"""The newest events: ``v`` + index as 8 big-endian bytes -> event record, see ``control``."""
+"""Recent user events: ``v`` + index as 8 big-endian bytes -> event record (see ``commands.cluster``)."""
 CHANGES: Final = b"c"
-"""Changes of keys by index: ``c`` + index as 8 big-endian bytes + key -> size of its revision. At most one
-per key and index: what an entry does to a key in several steps is one change."""
+"""History by index: ``c`` + index as 8 big-endian bytes + key -> size of the revision. Several writes
+to a key in one entry count as one change.
+"""
 REVISIONS: Final = b"r"
-"""The same by key: ``r`` + length of the key as 4 big-endian bytes + key + index as 8 -> what did it, and the
-key's record before. Neither is in the digest, see ``change_records`` and ``history``."""
+"""History by key: ``r`` + key length (4 bytes) + key + index (8 bytes) -> cause and previous record.
+Neither history table is part of the digest (see ``commands.history`` and ``encoding.history``).
+"""
 TTLS: Final = b"x"
-"""Keys that expire: ``x`` + key -> index at which their time began, and nanoseconds. Derived from the key
-records, so that a leader finds them without reading all keys."""
+"""Keys with a TTL: ``x`` + key -> start index and nanoseconds. It is derived from the key records, so
+that a new leader need not read all keys to start the timers.
+"""
 IDEMPOTENCY_KEYS: Final = b"i"
-"""Writes with an idempotency key: ``i`` + that key -> the result kept (see ``idempotency``)."""
+"""Idempotency keys: ``i`` + key -> stored result (see ``commands.idempotency``)."""
 IDEMPOTENCY_ORDER: Final = b"j"
-"""The same by age, as ``TOMBSTONE_ORDER``: ``j`` + index as 8 big-endian bytes + ``i`` + key -> empty."""
+"""Idempotency keys by age: ``j`` + index as 8 big-endian bytes + ``i`` + key -> empty."""
 IDEMPOTENCY_COUNT: Final = b"q"
-"""The one record that says how many of them there are."""
+"""The single record that holds the number of idempotency keys."""
 
 NODES: Final = b"N"
 """``N`` + node -> node record."""
@@ -72,21 +80,23 @@ SERVICES: Final = b"V"
 CHECKS: Final = b"C"
 """``C`` + node + NUL + check id -> check record."""
 INDEXES: Final = b"I"
-"""``I`` + name -> the index of reads of that name: a tombstone record. See ``registry.touch``."""
+"""``I`` + name -> a named index, in the format of a tombstone (see ``commands.catalog.touch``)."""
 BY_NAME: Final = b"J"
 """``J`` + service name + NUL + node + NUL + service id -> empty. Derived from the services."""
 BY_SERVICE: Final = b"Q"
 """``Q`` + node + NUL + service id + NUL + check id -> empty; the id is empty for a check of the node.
 Derived from the checks."""
 BOUND: Final = b"B"
-"""``B`` + node + NUL + check id + NUL + session id -> empty: which sessions a check ends; an empty check
-id stands for the node itself, and each session has that row. Derived from the sessions."""
+"""``B`` + node + NUL + check id + NUL + session id -> empty. Finds the sessions that a check
+invalidates. Every session also has a row with an empty check id, which binds it to the node. Derived
+from the sessions.
+"""
 
 ACL: Final = b"A"
-"""Who may do what: ``A`` + kind + NUL + id -> row, see ``kvnode.store.commands.acl``."""
+"""ACL objects and prepared queries: ``A`` + kind + NUL + id -> document (see ``commands.acl``)."""
 
 RESTORE: Final = b"w"
-"""What a restore has staged, and which one was the last: see ``kvnode.store.commands.restore``. Without
+"""Staged restore data and the last completed restore (see ``commands.restore``). These rows have no
 marks.
 """
 
@@ -107,7 +117,7 @@ MARKED: Final = frozenset(
     }
     | {NODES, SERVICES, CHECKS, INDEXES, ACL}
 )
-"""Tables whose records start with a mark and count for the digest."""
+"""Tables whose records start with a mark and are part of the digest."""
 TABLES: Final = (
     MARKED
     | {TOMBSTONE_ORDER, HELD, DELAY_ORDER, CHANGES, REVISIONS, TTLS, IDEMPOTENCY_ORDER}
@@ -120,35 +130,36 @@ DIGEST_MASK: Final = (1 << 128) - 1
 
 KEY_VERSION: Final = 1
 KEY_TIMED: Final = 2
-"""Version of a key that expires: ``KEY_TTL`` stands between session and value."""
+"""Record version of a key with a TTL. ``KEY_TTL`` is inserted between the session and the value."""
 KEY_VERSION_AT: Final = MARK_BYTES
 KEY_TTL: Final = Struct("<QQ")
-"""Index at which a key's time began, nanoseconds."""
+"""The index at which a key's TTL started, and the TTL in nanoseconds."""
 KEY_BODY: Final = Struct("<BBQQQQ")
 """Version, length of the session id, create, modify and lock index, flags; then session, value."""
 KEY_HEAD: Final = Struct("<16sBBQQQQ")
 """Mark and body together, for reading."""
 KEY_MODIFY: Final = Struct("<Q")
 KEY_MODIFY_AT: Final = MARK_BYTES + 2 + 8
-"""Where the modify index stands inside a key record."""
+"""Offset of the modify index in a key record."""
 KEY_SESSION_SIZE_AT: Final = MARK_BYTES + 1
-"""Where the length of the session's id stands inside a key record."""
+"""Offset of the session ID's length in a key record."""
 
 TOMBSTONE_VERSION: Final = 1
 
 RELEASE: Final = 0
-"""Behaviour of a session: its end releases the keys that it holds."""
+"""Session behavior: invalidation releases the session's keys."""
 DELETE: Final = 1
-"""Behaviour of a session: its end deletes them."""
+"""Session behavior: invalidation deletes the session's keys."""
 SESSION_ID_CHARACTERS: Final = 36
 SESSION_VERSION: Final = 1
 SESSION_BODY: Final = Struct("<BBQQqQHH")
-"""Version, behaviour, create and modify index, lock-delay and TTL in nanoseconds, number of node checks
-and of service checks; then texts, each with its length before it: name, node, TTL, checks."""
+"""Version, behavior, create and modify index, lock-delay and TTL in nanoseconds, and the numbers of
+node checks and service checks. Length-prefixed strings follow: name, node, TTL and checks.
+"""
 
 DELAY_VERSION: Final = 1
 LOCK_DELAY_MAX_NS: Final = 60_000_000_000
-"""A longer lock-delay acts as this one."""
+"""Longer lock-delays are capped at this value."""
 
 META_VERSION: Final = 3
 _META: Final = Struct("<BQQQQQ16sQQBQQQQQ")
@@ -161,7 +172,7 @@ _INDEX_MAX: Final = (1 << 64) - 1
 
 
 class Cause(IntEnum):
-    """What changed a key. The numbers are on disk."""
+    """The operation that changed a key. The numbers are stored on disk."""
 
     PUT = 1
     ACQUIRE = 2
@@ -169,13 +180,13 @@ class Cause(IntEnum):
     DELETE = 4
     DELETE_TREE = 5
     SESSION_END = 6
-    """The session that held it ended: released, or deleted."""
+    """The key was released or deleted because its session was invalidated."""
     EXPIRE = 7
-    """Its own time was over."""
+    """The key's TTL elapsed."""
     COPY = 8
     MOVE = 9
     ADD = 10
-    """A counter was counted up or down."""
+    """A counter was incremented or decremented."""
 
 
 class KVPair(NamedTuple):
@@ -184,31 +195,31 @@ class KVPair(NamedTuple):
     key: bytes
     value: bytes
     flags: int
-    """0 … 2^64-1."""
+    """An unsigned 64-bit integer."""
     create_index: int
     """Index of the entry that created the key."""
     modify_index: int
     """Index of the entry that last changed it."""
     lock_index: int
-    """How often the key was locked since the last plain set."""
+    """The number of times that the key was locked since the last plain set."""
     session: str
-    """Id of the session that holds the key; empty when none does."""
+    """ID of the session that holds the key, or empty."""
 
 
 class Session(NamedTuple):
-    """One session."""
+    """A stored session."""
 
     session_id: str
     name: str
     node: str
-    """Name of the node that it belongs to."""
+    """Name of the node that the session belongs to."""
     lock_delay_ns: int
     behavior: int
     """``RELEASE`` or ``DELETE``."""
     ttl: str
-    """As the client wrote it; empty: none."""
+    """The TTL as the client wrote it, or empty."""
     ttl_ns: int
-    """0: it does not expire."""
+    """0 if the session has no TTL."""
     node_checks: tuple[str, ...]
     service_checks: tuple[tuple[str, str], ...]
     """Pairs of id and namespace."""
@@ -217,41 +228,42 @@ class Session(NamedTuple):
 
 
 HISTORY_LIMIT: Final = 64 * 1024 * 1024
-"""Bytes of history in a store whose leader has not said how many."""
+"""The history limit in bytes until the leader sets one with ``TrimHistory``."""
 
 
 class Meta(NamedTuple):
-    """What the store knows about itself; written in every engine batch (RC-6)."""
+    """The store's indexes, counters and digest. Every engine batch includes this record (RC-6)."""
 
     applied_index: int = 0
     """Log index of the last applied entry; 0 before the first. All other indexes here are data indexes."""
     kv_index: int = 0
-    """Index of the last change to any key; 0 when there never was one."""
+    """Index of the last change to any key, or 0."""
     tombstones_index: int = 0
-    """Index of the last tombstone made; never above ``kv_index``. Not lowered by reaping."""
+    """Index of the last tombstone written, at most ``kv_index``. Reaping does not lower it."""
     count: int = 0  # type: ignore[assignment]  # a field, not tuple.count
     """Number of keys."""
     tree_tombstones: int = 0
-    """Number of tombstones of trees."""
+    """Number of tree tombstones."""
     digest: int = 0
     """Sum of all marks modulo 2^128."""
     session_index: int = 0
-    """Index of the last session made or ended; 0 when there never was one."""
+    """Index at which a session was last created or destroyed, or 0."""
     sessions: int = 0
     """Number of sessions."""
     recording: bool = True
-    """Whether changes are kept as history."""
+    """Whether changes are recorded in the history."""
     history_floor: int = 0
-    """Every change above this index is known; means nothing while nothing is recorded."""
+    """Every change above this index is recorded. Meaningless unless ``recording``."""
     history_rows: int = 0
-    """Number of changes kept, also of those that are to be forgotten."""
+    """Number of stored changes, including those that await trimming."""
     history_bytes: int = 0
-    """Bytes of their rows, in both tables."""
+    """Size of the stored changes in both history tables."""
     history_base: int = 0
-    """Every row up to this index is gone; never above ``history_floor``."""
+    """All history rows up to this index have been removed. At most ``history_floor``."""
     history_limit: int = HISTORY_LIMIT
-    """Bytes to which the leader trims. Twice as many there are never: what would not fit is not recorded,
-    and the window begins anew behind it."""
+    """The size in bytes to which the leader trims the history. An entry that would make the history
+    twice as large is not recorded, and the window restarts after it.
+    """
     index_offset: int = 0
     """Added to the log index of an entry to get its data index. Only a restore changes it, upwards."""
 
@@ -264,38 +276,38 @@ class Meta(NamedTuple):
 def find(
     get: Callable[[bytes], bytes | None], raw: bytes, decode: Callable[[bytes, bytes], T]
 ) -> T | None:
-    """Return what the record with this raw key says, or None when there is none."""
+    """Read and decode the record with this raw key. Return None if it does not exist."""
     record = get(raw)
     return None if record is None else decode(raw, record)
 
 
-_NO_MARK: Final = blake2b(digest_size=MARK_BYTES)
-"""To copy a hash is quicker than to begin one."""
+_EMPTY_HASH: Final = blake2b(digest_size=MARK_BYTES)
+"""Copying a hash object is faster than creating one."""
 
 
 def mark_of(raw: bytes, body: bytes) -> bytes:
-    """Return the mark of a record: 16 bytes. The raw key's length keeps key and body apart."""
-    made = _NO_MARK.copy()
-    made.update(b"".join((_LENGTH.pack(len(raw)), raw, body)))
-    return made.digest()
+    """Return the 16-byte hash of a record. A length prefix separates the raw key from the body."""
+    hasher = _EMPTY_HASH.copy()
+    hasher.update(b"".join((_LENGTH.pack(len(raw)), raw, body)))
+    return hasher.digest()
 
 
 def marked(raw: bytes, body: bytes) -> bytes:
-    """Return the record with this body: its mark comes first."""
+    """Return a record, which is the body prefixed with its mark."""
     return mark_of(raw, body) + body
 
 
 def join_parts(parts: Iterable[bytes]) -> bytes:
-    """Write byte strings one after the other, each with its length before it."""
+    """Concatenate byte strings, each prefixed with its length."""
     return b"".join([_LENGTH.pack(len(part)) + part for part in parts])
 
 
 def split_parts(record: bytes, at: int, count: int) -> list[bytes]:
-    """Read so many byte strings, which reach from ``at`` to the end: the inverse of ``join_parts``.
+    """Read ``count`` byte strings from offset ``at`` to the end. The inverse of ``join_parts``.
 
     Raises:
-        CorruptLog: They end elsewhere.
-        StructError: A length is missing.
+        CorruptLog: The strings do not end where the record ends.
+        StructError: A length prefix is missing.
     """
     parts = []
     for _ in range(count):
@@ -303,39 +315,39 @@ def split_parts(record: bytes, at: int, count: int) -> list[bytes]:
         at += _LENGTH.size + size
         parts.append(record[at - size : at])
     if at != len(record):
-        raise CorruptLog("a record is not as long as it says")
+        raise CorruptLog("a record has the wrong length")
     return parts
 
 
 class NumbersRecord:
-    """The form of records that hold a version and a few numbers."""
+    """A codec for records that consist of a version and a few integers."""
 
     def __init__(self, numbers: str, version: int, what: str) -> None:
-        """``numbers`` is their layout as ``struct`` has it, and ``what`` what such a record is."""
+        """``numbers`` is a ``struct`` format, and ``what`` names the record in error messages."""
         self._body = Struct("<B" + numbers)
         self._version = version
         self._what = what
 
     def encode(self, raw: bytes, *numbers: int) -> bytes:
-        """Build a record."""
+        """Encode the numbers as a marked record."""
         return marked(raw, self._body.pack(self._version, *numbers))
 
     def decode(self, raw: bytes, record: bytes) -> tuple[int, ...]:
-        """Return the numbers.
+        """Decode the numbers of a record.
 
         Raises:
-            CorruptLog: It is no such record of a known version.
+            CorruptLog: The record has the wrong length or an unknown version.
         """
         if len(record) != MARK_BYTES + self._body.size or record[MARK_BYTES] != self._version:
-            raise CorruptLog(f"{self._what} {raw!r} has an unknown form")
+            raise CorruptLog(f"{self._what} {raw!r} has an unknown format")
         return self._body.unpack_from(record, MARK_BYTES)[1:]
 
 
 def decode_key(raw: bytes, record: bytes, *, with_value: bool = True) -> KVPair:
-    """Read a key record; ``with_value``: else the value is left out.
+    """Decode a key record. Without ``with_value``, the value is left empty.
 
     Raises:
-        CorruptLog: It is no key record of a known version.
+        CorruptLog: The record is too short or has an unknown version.
     """
     try:
         _, version, size, create, modify, lock, flags = KEY_HEAD.unpack_from(record)
@@ -345,7 +357,7 @@ def decode_key(raw: bytes, record: bytes, *, with_value: bool = True) -> KVPair:
     if version == KEY_TIMED:
         value_at += KEY_TTL.size
     elif version != KEY_VERSION:
-        raise CorruptLog(f"the record of key {raw[1:]!r} has an unknown form ({version})")
+        raise CorruptLog(f"the record of key {raw[1:]!r} has an unknown format ({version})")
     if len(record) < value_at:
         raise CorruptLog(f"the record of key {raw[1:]!r} is too short")
     session = record[50 : 50 + size].decode("ascii", "replace") if size else ""
@@ -354,9 +366,7 @@ def decode_key(raw: bytes, record: bytes, *, with_value: bool = True) -> KVPair:
 
 
 def ttl_of(record: bytes) -> tuple[int, int] | None:
-    """Return at which index a key's time began and how many nanoseconds it has, from its record, which
-    ``decode_key`` could read; None: it does not expire.
-    """
+    """Return the TTL's start index and nanoseconds from a valid key record, or None if it has no TTL."""
     if record[KEY_VERSION_AT] != KEY_TIMED:
         return None
     since, ttl_ns = KEY_TTL.unpack_from(record, KEY_HEAD.size + record[KEY_SESSION_SIZE_AT])
@@ -364,13 +374,13 @@ def ttl_of(record: bytes) -> tuple[int, int] | None:
 
 
 def decode_ttl(raw: bytes, record: bytes) -> tuple[int, int]:
-    """Read a row of ``TTLS``: the same as ``ttl_of`` says.
+    """Return the start index and nanoseconds from a row of ``TTLS``.
 
     Raises:
-        CorruptLog: It is no such row.
+        CorruptLog: The row has the wrong length.
     """
     if len(record) != KEY_TTL.size:
-        raise CorruptLog(f"the time to live of key {raw[1:]!r} has an unknown form")
+        raise CorruptLog(f"the TTL of key {raw[1:]!r} has an unknown format")
     since, ttl_ns = KEY_TTL.unpack(record)
     return since, ttl_ns
 
@@ -395,20 +405,20 @@ def encode_key(
 
 
 def released(raw: bytes, record: bytes, index: int) -> bytes:
-    """Return the record of a key as it is once the entry ``index`` has taken its lock away.
+    """Return a key's record after the entry at ``index`` has released its lock.
 
     Raises:
-        CorruptLog: It is no key record of a known version.
+        CorruptLog: The record has an unknown version.
     """
     _, version, size, create, _, lock, flags = KEY_HEAD.unpack_from(record)
     if version not in (KEY_VERSION, KEY_TIMED):
-        raise CorruptLog(f"the record of key {raw[1:]!r} has an unknown form ({version})")
+        raise CorruptLog(f"the record of key {raw[1:]!r} has an unknown format ({version})")
     head = KEY_BODY.pack(version, 0, create, index, lock, flags)
     return marked(raw, head + record[KEY_HEAD.size + size :])
 
 
 def holder_of(record: bytes) -> bytes:
-    """Return the id of the session that holds a key, from its record; empty when none does."""
+    """Return the ID of the lock holder from a key record, or empty if the key is not locked."""
     size = record[KEY_SESSION_SIZE_AT]
     return record[KEY_HEAD.size : KEY_HEAD.size + size] if size else b""
 
@@ -435,22 +445,22 @@ def encode_session(raw: bytes, session: Session) -> bytes:
 
 
 def decode_session(raw: bytes, record: bytes) -> Session:
-    """Read a session record.
+    """Decode a session record.
 
     Raises:
-        CorruptLog: It is no session record of a known version.
+        CorruptLog: The record is corrupt or has an unknown version.
     """
     try:
         version, behavior, create, modify, delay, ttl_ns, checks, services = (
             SESSION_BODY.unpack_from(record, MARK_BYTES)
         )
         if version != SESSION_VERSION:
-            raise CorruptLog(f"the record of session {raw[1:]!r} has an unknown form ({version})")
+            raise CorruptLog(f"the record of session {raw[1:]!r} has an unknown format ({version})")
         parts = split_parts(record, MARK_BYTES + SESSION_BODY.size, 3 + checks + 2 * services)
         name, node, ttl, *names = [part.decode() for part in parts]
         session_id = raw[1:].decode("ascii")
     except (StructError, UnicodeDecodeError) as error:
-        raise CorruptLog(f"the record of session {raw[1:]!r} is not readable") from error
+        raise CorruptLog(f"the record of session {raw[1:]!r} is corrupt") from error
     return Session(
         session_id,
         name,
@@ -476,7 +486,7 @@ def encode_delay(raw: bytes, index: int, delay_ns: int) -> bytes:
 
 
 def decode_delay(raw: bytes, record: bytes) -> tuple[int, int]:
-    """Return at which index a lock-delay began, and how many nanoseconds it lasts."""
+    """Return a lock-delay's start index and its duration in nanoseconds."""
     index, delay_ns = _DELAY.decode(raw, record)
     return index, delay_ns
 
@@ -492,23 +502,23 @@ def decode_tombstone(raw: bytes, record: bytes) -> int:
 
 
 def order_key(index: int, raw: bytes, table: bytes = TOMBSTONE_ORDER) -> bytes:
-    """Return the raw key in an order table of the record whose raw key is ``raw``."""
+    """Return the key under which an age table lists the record ``raw``."""
     return table + _ORDER.pack(index) + raw
 
 
 def order_stop(upto: int, table: bytes = TOMBSTONE_ORDER) -> bytes:
-    """Return the raw key in an order table above every row with an index up to ``upto``."""
+    """Return the exclusive end of the rows in an age table that have an index up to ``upto``."""
     return table + _ORDER.pack(min(max(upto, 0), _INDEX_MAX - 1) + 1)
 
 
 def decode_order_key(raw: bytes) -> tuple[int, bytes]:
-    """Return the index and the raw key that it orders, the inverse of ``order_key``.
+    """Return the index and the record's raw key, the inverse of ``order_key``.
 
     Raises:
         CorruptLog: The key is too short.
     """
     if len(raw) < 10:
-        raise CorruptLog(f"the row {raw!r} of an order table is too short")
+        raise CorruptLog(f"the row {raw!r} of an age table is too short")
     index: int = _ORDER.unpack_from(raw, 1)[0]
     return index, raw[9:]
 
@@ -522,16 +532,16 @@ def encode_meta(meta: Meta) -> bytes:
 
 
 def decode_meta(record: bytes) -> Meta:
-    """Read the meta record.
+    """Decode the meta record.
 
     Raises:
-        CorruptLog: It is of no known version, or says what cannot be.
+        CorruptLog: The record has an unknown version or is inconsistent.
     """
     has_offset = len(record) == _META_WITH_OFFSET.size
     layout = _META_WITH_OFFSET if has_offset else _META
     version = META_OFFSET_VERSION if has_offset else META_VERSION
     if len(record) != layout.size or record[0] != version:
-        raise CorruptLog("the store's meta record has an unknown form")
+        raise CorruptLog("the store's meta record has an unknown format")
     fields = list(layout.unpack(record)[1:])
     fields[5] = int.from_bytes(fields[5], "big")
     fields[8] = bool(fields[8])
@@ -547,7 +557,7 @@ def decode_meta(record: bytes) -> Meta:
 
 
 def successor(prefix: bytes) -> bytes | None:
-    """Return the first byte string that is above every one with ``prefix``; None: there is none."""
+    """Return the smallest byte string above all strings with ``prefix``, or None if there is none."""
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return None

@@ -1,7 +1,7 @@
-"""Results as bytes, for those that the store keeps: one tag, then the content. Only what results are made
-of: None, booleans, integers, bytes, text, and tuples of these.
+"""A tagged binary encoding for stored command results and catalog records.
 
-Written by hand, since what is in the store must be the same on every node and in every version.
+It supports None, booleans, integers, bytes, strings and tuples of these. No library is used, because
+the stored bytes must be identical on every node and in every version.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _VALUES: Final = {ord(tag): value for value, tag in _SMALL.items()}
 
 
 def pack(value: Any) -> bytes:
-    """Write a value; a named tuple is written as a plain one, an enumerated number as a number.
+    """Encode a value. Named tuples become plain tuples, and enum members become integers.
 
     Raises:
-        TypeError: It is of no such type.
+        TypeError: The value has an unsupported type.
     """
     if value is None or isinstance(value, bool):
         return _SMALL[value]
@@ -33,7 +33,7 @@ def pack(value: Any) -> bytes:
         return _sized(b"S", value.encode())
     if isinstance(value, tuple):
         return b"L" + _SIZE.pack(len(value)) + b"".join(map(pack, value))
-    raise TypeError(f"a result holds a {type(value).__name__}")
+    raise TypeError(f"cannot encode a value of type {type(value).__name__}")
 
 
 def _sized(tag: bytes, content: bytes) -> bytes:
@@ -41,17 +41,17 @@ def _sized(tag: bytes, content: bytes) -> bytes:
 
 
 def unpack(data: bytes) -> Any:
-    """Inverse of ``pack``.
+    """Decode the output of ``pack``.
 
     Raises:
-        CorruptLog: It is not what ``pack`` wrote.
+        CorruptLog: The data is malformed.
     """
     try:
         value, end = _read(data, 0)
     except (StructError, IndexError, ValueError, RecursionError) as error:
-        raise CorruptLog("a kept result is not readable") from error
+        raise CorruptLog("a stored result is corrupt") from error
     if end != len(data):
-        raise CorruptLog("a kept result is not as long as it says")
+        raise CorruptLog("a stored result has the wrong length")
     return value
 
 
@@ -69,7 +69,7 @@ def _read(data: bytes, at: int) -> tuple[Any, int]:
         return tuple(items), at
     content = data[at : at + size]
     if len(content) != size:
-        raise ValueError("it breaks off")
+        raise ValueError("truncated value")
     match tag:
         case 0x49:
             return int(content), at + size

@@ -1,8 +1,8 @@
-"""What the fields of commands may hold: the types and ranges that every node can store and send.
+"""Validation and construction of commands, derived from the type hints of their fields.
 
-A field says it by its type alone. ``int`` is a whole number from 0 to 2^64-1, ``str`` is text that UTF-8 can
-write; what is narrower, or may be negative, is ``Annotated`` with a function that tells. From this follows
-how a value is checked (``checker``) and how it is built from what the log holds (``constructor``).
+``int`` means an unsigned 64-bit integer, and ``str`` means a string that can be encoded as UTF-8. Any
+other range is expressed as ``Annotated`` with a predicate. ``checker`` builds the validator for a type,
+and ``constructor`` builds the function that recreates a command from a decoded log entry.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ Checker = Callable[[Any], bool]
 
 
 def between(lowest: int, highest: int) -> Checker:
-    """Return what tells whether a value is a whole number in this range."""
+    """Return a predicate for integers in this inclusive range."""
     return lambda value: type(value) is int and lowest <= value <= highest
 
 
 def one_of(*numbers: int) -> Checker:
-    """Return what tells whether a value is one of these numbers, which may have names."""
+    """Return a predicate for these integers or enum members."""
     kinds = {int, *map(type, numbers)}
     return lambda value: type(value) in kinds and value in numbers
 
 
 def bytes_between(lowest: int, highest: int) -> Checker:
-    """Return what tells whether a value is bytes, and so many."""
+    """Return a predicate for byte strings whose length is in this inclusive range."""
     return lambda value: type(value) is bytes and lowest <= len(value) <= highest
 
 
 def is_text(value: object) -> TypeGuard[str]:
-    """Whether it is text that can be written as UTF-8."""
+    """Whether the value is a string that can be encoded as UTF-8."""
     if type(value) is not str:
         return False
     try:
@@ -51,27 +51,27 @@ def is_text(value: object) -> TypeGuard[str]:
 
 
 def is_ascii(value: object) -> bool:
-    """Whether it is text of ASCII characters alone."""
+    """Whether the value is an ASCII string."""
     return type(value) is str and value.isascii()
 
 
 def is_name(value: object) -> bool:
-    """Whether it is text without NUL: it can stand in a raw key of the registry."""
+    """Whether the value is a string without NUL, as raw catalog keys require."""
     return is_text(value) and "\0" not in value
 
 
 def is_full_name(value: object) -> bool:
-    """Whether it is a name that is not empty."""
+    """Whether the value is a non-empty string without NUL."""
     return bool(value) and is_name(value)
 
 
 def is_session_id(value: object) -> bool:
-    """Whether it could be the id of a session: 36 ASCII characters."""
+    """Whether the value has the format of a session ID: 36 ASCII characters."""
     return type(value) is str and len(value) == SESSION_ID_CHARACTERS and value.isascii()
 
 
 def at_most(count: int) -> Checker:
-    """Return what tells whether a tuple has no more members than this."""
+    """Return a predicate for tuples with at most ``count`` items."""
     return lambda values: len(values) <= count
 
 
@@ -86,13 +86,13 @@ _PLAIN: Final[dict[Any, Checker]] = {
     bool: lambda value: type(value) is bool,
     int: between(0, UINT64_MAX),
     str: is_text,
-    tuple[Any, ...]: lambda value: isinstance(value, tuple),  # of any kind, as a command
+    tuple[Any, ...]: lambda value: isinstance(value, tuple),  # a nested command of any kind
 }
 
 
 @cache
 def checker(hint: Any) -> Checker:
-    """Return what tells whether a value is one that a field of this type may hold."""
+    """Return a predicate for the valid values of a field with this type hint."""
     if hint in _PLAIN:
         return _PLAIN[hint]
     origin, inside = get_origin(hint), get_args(hint)
@@ -121,9 +121,9 @@ def checker(hint: Any) -> Checker:
 
 @cache
 def constructor(hint: Any) -> Callable[..., Any]:
-    """Return what builds a named tuple from the fields that the log holds; new ones may be missing.
+    """Return a function that builds a named tuple from decoded fields. Newer fields may be missing.
 
-    The class itself, unless there are named tuples inside, which the log holds as plain ones.
+    This is the class itself unless it contains named tuples, which the log stores as plain tuples.
     """
     inner = {at: build for at, kind in enumerate(_fields(hint)) if (build := _builder(kind))}
     if not inner:
@@ -137,7 +137,7 @@ def constructor(hint: Any) -> Callable[..., Any]:
 
 
 def _builder(hint: Any) -> Callable[[Any], Any] | None:
-    """Return what makes a field's value of what the log holds; None: it is that already."""
+    """Return a function that converts a decoded field to its type, or None if no conversion is needed."""
     origin, inside = get_origin(hint), get_args(hint)
     if origin is Annotated:
         return _builder(inside[0])

@@ -1,4 +1,4 @@
-"""Nodes, services, checks: what a registration changes, which indexes move, which sessions end."""
+"""Catalog commands and their effects on records, indexes and sessions."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ ALL = Register("n1", NODE, WEB, (SERF, TTL))
 
 
 class Applied:
-    """A store, and a way to say what is applied to it; sound after every step."""
+    """Applies commands to a store, and checks its consistency after each one."""
 
     def __init__(self) -> None:
         self.store = Store(MemoryEngine())
@@ -92,7 +92,7 @@ def session(session_id: str, *checks: str, services: tuple[str, ...] = ()) -> Se
     return SessionCreate(session_id, "", "n1", 0, RELEASE, "", 0, checks, of_services, checked=True)
 
 
-def test_what_is_registered_can_be_read(applied: Applied) -> None:
+def test_registered_records_can_be_read(applied: Applied) -> None:
     assert applied(ALL) is True
     registry = applied.store.registry()
     assert registry.nodes() == [NODE._replace(create_index=1, modify_index=1)]
@@ -105,7 +105,7 @@ def test_what_is_registered_can_be_read(applied: Applied) -> None:
     assert applied.indexes() == {"nodes": 1, "services": 1, "checks": 1, "service.web": 1}
 
 
-def test_a_registration_that_changes_nothing_moves_no_index_and_wakes_nobody(
+def test_identical_registration_advances_no_index_and_notifies_no_listener(
     applied: Applied,
 ) -> None:
     applied(ALL)
@@ -116,7 +116,7 @@ def test_a_registration_that_changes_nothing_moves_no_index_and_wakes_nobody(
     assert (applied.touched, applied.store.digest) == ([], before)
 
 
-def test_names_are_found_in_any_case_and_keep_their_own(applied: Applied) -> None:
+def test_names_are_case_insensitive_and_case_preserving(applied: Applied) -> None:
     applied(ALL)
     registry = applied.store.registry()
     assert registry.node("N1") == registry.node("n1")
@@ -125,21 +125,21 @@ def test_names_are_found_in_any_case_and_keep_their_own(applied: Applied) -> Non
     assert service.name == "web"
 
 
-def test_a_check_of_the_node_moves_the_index_of_its_services(applied: Applied) -> None:
-    """A reader of ``health/service`` sees the checks of the node, too."""
+def test_node_check_advances_the_index_of_its_services(applied: Applied) -> None:
+    """The response of ``health/service`` includes the node's checks."""
     applied(ALL)
     applied(Register("n1", checks=(SERF._replace(output="x"),)))
     assert applied.indexes() == {"nodes": 1, "services": 1, "checks": 2, "service.web": 2}
 
 
-def test_another_service_moves_only_its_own_index(applied: Applied) -> None:
+def test_second_service_advances_only_its_own_index(applied: Applied) -> None:
     applied(ALL)
     applied(Register("n1", service=Service("n1", "db", "db")))
     assert applied.indexes() == {"nodes": 1, "services": 2, "checks": 1, "service.web": 1}
     assert applied.store.registry().service_index("db") == 2
 
 
-def test_an_extinct_service_has_the_index_of_its_end(applied: Applied) -> None:
+def test_removed_service_reports_the_index_of_its_removal(applied: Applied) -> None:
     applied(ALL)
     applied(KvSet(b"k", b""))
     applied(Deregister("n1", "web-1"))
@@ -151,7 +151,7 @@ def test_an_extinct_service_has_the_index_of_its_end(applied: Applied) -> None:
     assert registry.service_index("web") == 4
 
 
-def test_a_service_with_a_new_name_leaves_the_old_one(applied: Applied) -> None:
+def test_renamed_service_is_not_listed_under_its_old_name(applied: Applied) -> None:
     applied(ALL)
     applied(Register("n1", service=WEB._replace(name="shop")))
     registry = applied.store.registry()
@@ -174,7 +174,7 @@ def test_a_service_with_a_new_name_leaves_the_old_one(applied: Applied) -> None:
         ),
     ],
 )  # fmt: skip
-def test_a_refused_registration_leaves_nothing(
+def test_rejected_registration_changes_nothing(
     applied: Applied, command: Register, refusal: str
 ) -> None:
     applied(ALL)
@@ -183,7 +183,9 @@ def test_a_refused_registration_leaves_nothing(
     assert applied.store.digest == before
 
 
-def test_a_node_id_moves_with_its_name_unless_a_healthy_member_has_it(applied: Applied) -> None:
+def test_name_of_a_healthy_member_is_reserved_and_a_node_id_can_be_renamed(
+    applied: Applied,
+) -> None:
     applied(Register("n1", NODE._replace(node_id=ONE), checks=(SERF,)))
     refusal = applied(Register("n1", NODE._replace(node_id=TWO)))
     assert isinstance(refusal, Refused)
@@ -193,7 +195,7 @@ def test_a_node_id_moves_with_its_name_unless_a_healthy_member_has_it(applied: A
     assert [node.name for node in applied.store.registry().nodes()] == ["n2"]
 
 
-def test_a_status_is_kept_when_asked_for(applied: Applied) -> None:
+def test_keep_status_preserves_status_and_output(applied: Applied) -> None:
     applied(ALL)
     applied(UpdateCheck("n1", "ttl", "ttl", "warning", "o"))
     applied(Register("n1", service=WEB, checks=(TTL._replace(name="new"),), keep_status=True))
@@ -202,7 +204,7 @@ def test_a_status_is_kept_when_asked_for(applied: Applied) -> None:
     assert (check.name, check.status, check.output) == ("new", "warning", "o")
 
 
-def test_further_checks_of_a_service_go_when_asked_for(applied: Applied) -> None:
+def test_replace_checks_removes_the_other_checks_of_the_service(applied: Applied) -> None:
     applied(ALL)
     other = TTL._replace(check_id="other")
     applied(Register("n1", service=WEB, checks=(other,), replace_checks=True))
@@ -220,14 +222,14 @@ def test_further_checks_of_a_service_go_when_asked_for(applied: Applied) -> None
         UpdateCheck("n1", "serfHealth", "", PASSING, ""),
     ],
 )
-def test_only_a_local_check_of_the_type_can_be_reported(
+def test_update_requires_a_local_check_of_the_same_type(
     applied: Applied, command: UpdateCheck
 ) -> None:
     applied(ALL)
     assert applied(command) is False
 
 
-def test_a_deregistration_that_came_too_late_does_nothing(applied: Applied) -> None:
+def test_conditional_deregistration_requires_a_critical_check(applied: Applied) -> None:
     applied(ALL)
     assert applied(Deregister("n1", "web-1", if_critical="ttl")) is True
     assert applied.store.registry().service("n1", "web-1") is not None
@@ -248,7 +250,7 @@ def test_a_deregistration_that_came_too_late_does_nothing(applied: Applied) -> N
         (session(ONE, "bad"), "Check 'bad' is in critical state"),
     ],
 )
-def test_a_session_needs_its_node_and_sound_checks(
+def test_session_requires_its_node_and_healthy_checks(
     applied: Applied, command: SessionCreate, refusal: str
 ) -> None:
     applied(ALL._replace(checks=(SERF, TTL, SERF._replace(check_id="bad", status=CRITICAL))))
@@ -256,7 +258,7 @@ def test_a_session_needs_its_node_and_sound_checks(
     assert applied.store.session(ONE) is None
 
 
-def test_an_older_entry_is_not_judged_by_the_registry(applied: Applied) -> None:
+def test_old_session_entry_is_not_checked_against_the_catalog(applied: Applied) -> None:
     assert applied(session(ONE, "serfHealth")._replace(checked=False)) is True
 
 
@@ -270,7 +272,9 @@ def test_an_older_entry_is_not_judged_by_the_registry(applied: Applied) -> None:
     ],
     ids=repr,
 )
-def test_a_session_ends_with_its_check_in_one_entry(applied: Applied, end: Command) -> None:
+def test_session_is_invalidated_in_the_same_entry_as_its_check(
+    applied: Applied, end: Command
+) -> None:
     applied(ALL)
     applied(session(ONE, "serfHealth"))
     applied(session(TWO))
@@ -285,7 +289,7 @@ def test_a_session_ends_with_its_check_in_one_entry(applied: Applied, end: Comma
     assert applied.store.session_index() == 5
 
 
-def test_a_session_ends_when_the_check_of_its_service_turns_critical(applied: Applied) -> None:
+def test_session_is_invalidated_when_its_service_check_becomes_critical(applied: Applied) -> None:
     applied(ALL)
     applied(session(ONE, "serfHealth", services=("TTL",)))
     applied(UpdateCheck("n1", "ttl", "ttl", "warning", ""))
@@ -294,15 +298,15 @@ def test_a_session_ends_when_the_check_of_its_service_turns_critical(applied: Ap
     assert applied.store.session(ONE) is None
 
 
-def test_each_report_is_told_even_if_it_changes_nothing(applied: Applied) -> None:
-    """Whoever counts a TTL needs to know."""
+def test_unchanged_check_update_still_notifies_listeners(applied: Applied) -> None:
+    """The leader restarts the check's TTL on every update."""
     applied(ALL)
     applied.checks.clear()
     applied(UpdateCheck("n1", "ttl", "ttl", PASSING, ""))
     assert [check and check.check_id for check in applied.checks] == ["ttl"]
 
 
-def test_a_snapshot_holds_the_registry(applied: Applied) -> None:
+def test_snapshot_includes_the_catalog(applied: Applied) -> None:
     applied(ALL)
     applied(session(ONE, "serfHealth"))
     engine = MemoryEngine()
@@ -318,8 +322,8 @@ def test_a_snapshot_holds_the_registry(applied: Applied) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_nothing_changes_without_the_index_of_its_moment(seed: int) -> None:
-    """Answers that are made of nothing else are kept as long as it stands still."""
+def test_every_catalog_change_advances_the_catalog_version(seed: int) -> None:
+    """Catalog responses are cached for as long as this version is unchanged."""
     store = Store(MemoryEngine())
     known: dict[Moment, object] = {}
     for entry in entries(seed, 400):

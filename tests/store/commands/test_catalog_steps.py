@@ -1,4 +1,4 @@
-"""No step of a registration reads or changes more than some rows, however many there are."""
+"""Each step of a catalog command touches only a few rows, regardless of the catalog's size."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ROWS_MAX = 20
 
 
 class Counted:
-    """Counts the rows that are read, but for those which the batch has removed."""
+    """Counts the rows that are read, except those that the batch has removed."""
 
     def __init__(self, store: Store) -> None:
         self.rows = 0
@@ -80,7 +80,7 @@ def test_a_step_reads_a_few_rows(command: Command) -> None:
     assert max(found) <= ROWS_MAX < ROWS <= sum(found)
 
 
-def test_one_instance_goes_without_a_look_at_all_others() -> None:
+def test_deregistering_one_instance_does_not_read_the_others() -> None:
     assert sum(rows_by_step(Deregister("n", service_id="s7"))) <= ROWS_MAX
 
 

@@ -1,4 +1,4 @@
-"""Operations of transactions on nodes, services and checks."""
+"""Transaction operations on nodes, services and checks."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ def run(store: Store, *ops: TxnOp) -> TxnOutcome:
 
 @pytest.fixture
 def filled(store: Store) -> Store:
-    """Node ``n1`` with a service and its check, since 1."""
+    """A store with node ``n1``, a service and its check, all written at index 1."""
     store.apply_batch([(1, Register("n1", NODE, WEB, (HEALTH,)))])
     return store
 
 
 @pytest.mark.parametrize("record", [NODE, WEB, HEALTH], ids=lambda record: type(record).__name__)
-def test_each_verb_does_what_it_says(filled: Store, record: Record) -> None:
+def test_every_verb_works_on_every_kind_of_record(filled: Store, record: Record) -> None:
     def errors(*ops: TxnOp) -> list[int]:
         return [error.reason for error in run(filled, *ops).errors]
 
@@ -57,7 +57,7 @@ def test_each_verb_does_what_it_says(filled: Store, record: Record) -> None:
     assert errors(op(Verb.CAS, record, 9)) == [TxnErrorReason.STALE_SET]
     assert errors(op(Verb.DELETE_CAS, record, 9)) == [TxnErrorReason.STALE_DELETE]
     [same] = run(filled, op(Verb.CAS, record, 1)).records
-    assert same == found, "nothing has changed, and so its index has not"
+    assert same == found, "an identical write preserves the index"
     assert errors(op(Verb.DELETE_CAS, record, 1)) == []
     assert errors(op(Verb.DELETE, record)) == []
     assert errors(op(Verb.GET, record)) == [TxnErrorReason.NO_KEY]
@@ -67,8 +67,8 @@ def test_each_verb_does_what_it_says(filled: Store, record: Record) -> None:
     assert made.record.one.create_index == index
 
 
-def test_they_see_each_other_and_keys(filled: Store) -> None:
-    """Results come in the order of the operations."""
+def test_catalog_and_key_operations_see_earlier_operations(filled: Store) -> None:
+    """Results are returned in the order of the operations."""
     service, check = WEB._replace(node="n2"), HEALTH._replace(node="n2")
     outcome = run(
         filled,
@@ -87,11 +87,11 @@ def test_they_see_each_other_and_keys(filled: Store) -> None:
     assert outcome.records[3].record.one.name == "n2", "found by its id"
     registry = filled.registry()
     assert registry.check("n2", "c") is not None
-    assert registry.check("n1", "c") is None, "it went with its service"
+    assert registry.check("n1", "c") is None, "the check was removed with its service"
 
 
-def test_many_ids_are_looked_up_in_one_go(filled: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each on its own would read all nodes: enough of them would hold up everybody for seconds."""
+def test_lookups_by_node_id_share_one_scan(filled: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With one scan of all nodes per lookup, a transaction could delay all writes for seconds."""
     reads = Mock(wraps=catalog_txn.key_range)
     run(filled, op(Verb.SET, OTHER))
     monkeypatch.setattr(catalog_txn, "key_range", reads)
@@ -103,7 +103,7 @@ def test_many_ids_are_looked_up_in_one_go(filled: Store, monkeypatch: pytest.Mon
     assert reads.call_count == 2
 
 
-def test_one_that_fails_takes_everything_back(filled: Store) -> None:
+def test_failed_operation_rolls_back_the_transaction(filled: Store) -> None:
     before = filled.digest
     outcome = run(
         filled,
@@ -120,8 +120,8 @@ def test_one_that_fails_takes_everything_back(filled: Store) -> None:
     assert filled.digest == before
 
 
-def test_only_they_need_a_newer_version(filled: Store) -> None:
-    """And what is kept of the others for an idempotency key is what it was."""
+def test_only_catalog_operations_require_feature_level_1(filled: Store) -> None:
+    """Results with and without catalog records must both survive being stored for an idempotency key."""
     assert level_of(Txn((TxnOp(Verb.SET, b"a"),), 0)) == 0
     assert level_of(Txn((op(Verb.GET, NODE),), 0)) == 1
     for outcome in (run(filled, op(Verb.GET, WEB)), run(filled, TxnOp(Verb.SET, b"a"))):
@@ -131,6 +131,6 @@ def test_only_they_need_a_newer_version(filled: Store) -> None:
         assert len(encode_result(Result(outcome, 2))[0]) > 0
 
 
-def test_what_is_returned_is_bounded(filled: Store) -> None:
+def test_returned_records_count_toward_the_size_limit(filled: Store) -> None:
     command = Txn((op(Verb.GET, WEB),), 100)
     assert filled.evaluate(command).errors[0].reason == TxnErrorReason.TOO_LARGE

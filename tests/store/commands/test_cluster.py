@@ -1,4 +1,4 @@
-"""Parameters of the cluster and events: stored alike on every node, bounded, and in every snapshot."""
+"""Cluster parameters and user events: storage, limits and snapshots."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def event(name: str, payload: bytes = b"") -> EventFire:
     return EventFire(str(uuid.uuid5(uuid.NAMESPACE_DNS, name)), name, payload)
 
 
-def test_nobody_has_set_anything_at_first(store: Store) -> None:
+def test_new_store_has_no_autopilot_configuration_or_events(store: Store) -> None:
     assert store.autopilot() is None
     assert store.events() == ()
 
 
-def test_what_was_set_is_read(store: Store) -> None:
+def test_autopilot_configuration_can_be_read_back(store: Store) -> None:
     store.apply_batch([(5, SET)])
     assert store.autopilot() == AutopilotConfiguration(
         True, 200_000_000, 250, 3, 10**9, "zone", False, "build", 5, 5
@@ -82,7 +82,7 @@ def test_events_are_listed_oldest_first_with_the_index_of_their_entry(store: Sto
 
 @pytest.mark.parametrize("batch", [1, 7, 1000])
 def test_only_the_newest_events_are_kept(store: Store, batch: int) -> None:
-    """However they arrived: what an entry does must not depend on where batches end."""
+    """The result must not depend on batch boundaries."""
     entries = [(index, event(f"e{index}")) for index in range(1, EVENTS_KEPT + 21)]
     for at in range(0, len(entries), batch):
         store.apply_batch(entries[at : at + batch])
@@ -91,7 +91,7 @@ def test_only_the_newest_events_are_kept(store: Store, batch: int) -> None:
     assert check(store) == []
 
 
-def test_both_are_part_of_a_snapshot(new_engine: Callable[[], Engine]) -> None:
+def test_snapshot_includes_autopilot_and_events(new_engine: Callable[[], Engine]) -> None:
     store = Store(new_engine())
     store.apply_batch([(1, SET), (2, event("a", b"x"))])
     other = new_engine()
@@ -105,7 +105,7 @@ def test_both_are_part_of_a_snapshot(new_engine: Callable[[], Engine]) -> None:
     assert check(restored) == []
 
 
-def test_a_restored_snapshot_wakes_whoever_waits_for_events(
+def test_replacing_the_engine_notifies_event_listeners(
     new_engine: Callable[[], Engine],
 ) -> None:
     store = Store(new_engine())
@@ -118,7 +118,7 @@ def test_a_restored_snapshot_wakes_whoever_waits_for_events(
     assert store.events() == ()
 
 
-def test_records_of_unknown_form_are_refused(store: Store) -> None:
+def test_records_with_an_unknown_format_are_rejected(store: Store) -> None:
     store.apply_batch([(1, SET), (2, event("a"))])
     record = store.engine.get(AUTOPILOT_KEY)
     assert record is not None
@@ -139,7 +139,7 @@ def test_the_level_is_raised_and_never_lowered(store: Store) -> None:
     assert [result.value for result in results] == [1, 1, 1]
     assert store.level() == 1
     assert check(store) == []
-    with pytest.raises(VersionTooOld, match=r"only kvnode newer than .* understands: upgrade"):
+    with pytest.raises(VersionTooOld, match=r"requires kvnode newer than .*: upgrade"):
         store.apply_batch([(4, RaiseLevel(LEVEL + 1))])
     assert store.applied_index == 3
 

@@ -1,4 +1,4 @@
-"""The window of changes: what is kept, what is told, and how it ends."""
+"""The change history: recording, reading and trimming."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def session(behavior: int) -> SessionCreate:
     return SessionCreate(WHO, "", "n1", 10**9, behavior, "", 0, (), ())
 
 
-def told(store: Store, since: Position = START, prefix: bytes = b"") -> list[Change]:
+def all_changes(store: Store, since: Position = START, prefix: bytes = b"") -> list[Change]:
     found: list[Change] = []
     while True:
         part = store.changes(since, prefix, rows_max=3)
@@ -43,13 +43,13 @@ def told(store: Store, since: Position = START, prefix: bytes = b"") -> list[Cha
             return found
 
 
-def plain(changes: list[Change]) -> list[tuple[int, bytes, int, bytes | None, bytes | None]]:
+def summarize(changes: list[Change]) -> list[tuple[int, bytes, int, bytes | None, bytes | None]]:
     return [
         (c.index, c.key, c.cause, c.old and c.old.value, c.new and c.new.value) for c in changes
     ]
 
 
-def test_every_way_to_change_a_key_is_told_with_what_did_it(store: Store) -> None:
+def test_every_kind_of_change_is_recorded_with_its_cause(store: Store) -> None:
     fill(
         store,
         KvSet(b"a", b"1"),
@@ -65,7 +65,7 @@ def test_every_way_to_change_a_key_is_told_with_what_did_it(store: Store) -> Non
         KvLock(b"b", b"6", WHO, as_of=10),
         SessionDestroy(WHO),
     )
-    assert plain(told(store)) == [
+    assert summarize(all_changes(store)) == [
         (1, b"a", Cause.PUT, None, b"1"),
         (2, b"a", Cause.PUT, b"1", b"2"),
         (3, b"a", Cause.DELETE, b"2", None),
@@ -77,17 +77,22 @@ def test_every_way_to_change_a_key_is_told_with_what_did_it(store: Store) -> Non
         (11, b"b", Cause.ACQUIRE, None, b"6"),
         (12, b"b", Cause.SESSION_END, b"6", None),
     ]
-    assert told(store)[3].new == store.as_of(b"a", 5)
-    assert [change.new.session for change in told(store)[3:7] if change.new] == [WHO, "", WHO, ""]
+    assert all_changes(store)[3].new == store.as_of(b"a", 5)
+    assert [change.new.session for change in all_changes(store)[3:7] if change.new] == [
+        WHO,
+        "",
+        WHO,
+        "",
+    ]
 
 
-def test_a_write_that_changes_nothing_is_no_change(store: Store) -> None:
+def test_identical_write_is_not_recorded(store: Store) -> None:
     fill(store, KvSet(b"a", b"1"), KvSet(b"a", b"1"), KvSet(b"a", b"2", 0, 9), KvDelete(b"b"), None)
-    assert [change.index for change in told(store)] == [1]
+    assert [change.index for change in all_changes(store)] == [1]
 
 
-def test_what_one_entry_does_to_a_key_is_one_change(store: Store) -> None:
-    """What was in between was never visible to anybody."""
+def test_several_writes_to_a_key_in_one_entry_are_one_change(store: Store) -> None:
+    """The intermediate states were never visible."""
     ops = (
         TxnOp(Verb.SET, b"a", b"2"),
         TxnOp(Verb.SET, b"a", b"3"),
@@ -97,7 +102,7 @@ def test_what_one_entry_does_to_a_key_is_one_change(store: Store) -> None:
         TxnOp(Verb.SET, b"b", b"again"),
     )
     fill(store, KvSet(b"a", b"1"), KvSet(b"b", b"1"), Txn(ops, 1000), KvSet(b"a", b"4"))
-    assert plain(told(store, Position(2, None))) == [
+    assert summarize(all_changes(store, Position(2, None))) == [
         (3, b"a", Cause.PUT, b"1", b"3"),
         (3, b"b", Cause.PUT, b"1", b"again"),
         (4, b"a", Cause.PUT, b"3", b"4"),
@@ -108,32 +113,32 @@ def test_what_one_entry_does_to_a_key_is_one_change(store: Store) -> None:
 def test_a_transaction_that_fails_leaves_no_change(store: Store) -> None:
     ops = (TxnOp(Verb.SET, b"a", b"2"), TxnOp(Verb.GET, b"missing"))
     fill(store, KvSet(b"a", b"1"), Txn(ops, 1000))
-    assert [change.index for change in told(store)] == [1]
+    assert [change.index for change in all_changes(store)] == [1]
     assert store.meta.history_rows == 1
 
 
-def test_a_point_within_an_entry_can_be_gone_on_from(store: Store) -> None:
+def test_reading_can_resume_inside_an_entry(store: Store) -> None:
     fill(store, *[KvSet(b"a/%d" % number, b"") for number in range(5)], KvDeleteTree(b"a/"))
-    everything = told(store)
+    everything = all_changes(store)
     assert len(everything) == 10
     for at, change in enumerate(everything, 1):
-        assert told(store, Position(change.index, change.key)) == everything[at:]
-    assert told(store, Position(6, None)) == []
+        assert all_changes(store, Position(change.index, change.key)) == everything[at:]
+    assert all_changes(store, Position(6, None)) == []
 
 
-def test_rows_of_other_prefixes_are_passed_over_in_steps(store: Store) -> None:
+def test_rows_of_other_prefixes_count_toward_the_page_limit(store: Store) -> None:
     fill(store, *[KvSet(b"busy", b"%d" % number) for number in range(10)], KvSet(b"quiet", b""))
     part = store.changes(START, b"quiet", rows_max=4)
     assert (part.found, part.complete, part.position.index) == ((), False, 4)
-    assert [change.key for change in told(store, part.position, b"quiet")] == [b"quiet"]
+    assert [change.key for change in all_changes(store, part.position, b"quiet")] == [b"quiet"]
 
 
-def test_what_is_trimmed_is_told_plainly_and_the_rest_is_whole(store: Store) -> None:
+def test_trimmed_changes_raise_compacted_and_later_ones_remain(store: Store) -> None:
     fill(store, *[KvSet(b"a", b"%d" % number) for number in range(10)])
-    before = told(store, Position(6, None))
+    before = all_changes(store, Position(6, None))
     fill(store, TrimHistory(6))
     assert store.history_floor() == 6
-    assert told(store, Position(6, None)) == before
+    assert all_changes(store, Position(6, None)) == before
     assert before[0].old is not None
     for since in (Position(5, None), Position(6, b"a"), START):
         with pytest.raises(Compacted, match="the history begins at 6"):
@@ -148,14 +153,14 @@ def test_what_is_trimmed_is_told_plainly_and_the_rest_is_whole(store: Store) -> 
     assert [revision.cause for revision in revisions.found] == [1, 1, 1, 1, 0]
 
 
-def test_the_future_is_told_apart_from_what_is_compacted(store: Store) -> None:
+def test_future_index_is_distinguished_from_a_compacted_one(store: Store) -> None:
     fill(store, KvSet(b"a", b"1"))
     with pytest.raises(Compacted, match="lies in the future") as caught:
         store.as_of(b"a", 2)
     assert (caught.value.index, caught.value.oldest, caught.value.newest) == (2, 0, 1)
 
 
-def test_history_shows_deletions_and_new_lives(store: Store) -> None:
+def test_history_shows_deletions_and_recreations(store: Store) -> None:
     fill(store, KvSet(b"a", b"1"), KvDelete(b"a"), KvSet(b"a", b"2"), KvDeleteTree(b""))
     revisions = store.history(b"a", limit=9, bytes_max=99)
     assert revisions.complete
@@ -167,7 +172,7 @@ def test_history_shows_deletions_and_new_lives(store: Store) -> None:
     ]
 
 
-def test_history_is_bounded_in_number_and_bytes(store: Store) -> None:
+def test_history_is_limited_by_count_and_size(store: Store) -> None:
     fill(store, *[KvSet(b"a", bytes([number]) * 100) for number in range(9)])
     assert len(store.history(b"a", limit=3, bytes_max=10_000).found) == 3
     few = store.history(b"a", limit=99, bytes_max=250)
@@ -175,7 +180,7 @@ def test_history_is_bounded_in_number_and_bytes(store: Store) -> None:
     assert store.history(b"a", limit=9, bytes_max=10_000).complete
 
 
-def test_a_history_is_complete_when_only_what_was_never_there_is_left_out(store: Store) -> None:
+def test_history_is_complete_if_only_transient_keys_are_omitted(store: Store) -> None:
     passing = Txn((TxnOp(Verb.SET, b"a", b"x"), TxnOp(Verb.DELETE, b"a")), 1000)
     fill(store, passing, KvSet(b"a", b"1"))
     revisions = store.history(b"a", limit=1, bytes_max=99)
@@ -183,8 +188,8 @@ def test_a_history_is_complete_when_only_what_was_never_there_is_left_out(store:
     assert revisions.complete
 
 
-def test_no_other_keys_revisions_are_mistaken_for_a_keys_own(store: Store) -> None:
-    """Keys that contain what looks like an index."""
+def test_revisions_of_similar_keys_are_not_mixed_up(store: Store) -> None:
+    """The keys contain bytes that look like an index."""
     strange = [b"a", b"a" + bytes(8), b"a" + bytes(7) + b"\x01", b"a" + b"\xff" * 8, b"", b"\0"]
     for value in (b"1", b"2"):
         fill(store, *[KvSet(key, value) for key in strange])
@@ -193,23 +198,21 @@ def test_no_other_keys_revisions_are_mistaken_for_a_keys_own(store: Store) -> No
         assert [revision.pair and revision.pair.value for revision in found] == [b"2", b"1"]
 
 
-def test_recording_is_switched_by_an_entry_and_nothing_is_known_any_more(store: Store) -> None:
+def test_toggling_recording_discards_the_earlier_history(store: Store) -> None:
     fill(store, KvSet(b"a", b"1"), KvSet(b"a", b"2"), TrimHistory(0, recording=False))
     fill(store, KvSet(b"a", b"3"))
     assert store.history_floor() == store.applied_index == 4
-    assert told(store, Position(4, None)) == []
+    assert all_changes(store, Position(4, None)) == []
     with pytest.raises(Compacted):
         store.changes(Position(3, None))
     fill(store, TrimHistory(0, recording=True), KvSet(b"a", b"4"))
     assert store.history_floor() == 5
-    assert plain(told(store, Position(5, None))) == [(6, b"a", Cause.PUT, b"3", b"4")]
+    assert summarize(all_changes(store, Position(5, None))) == [(6, b"a", Cause.PUT, b"3", b"4")]
     found = store.history(b"a", limit=9, bytes_max=99).found
-    assert [revision.index for revision in found] == [6, 4], (
-        "what is left from before is not looked at"
-    )
+    assert [revision.index for revision in found] == [6, 4], "rows below the floor are ignored"
 
 
-def test_what_is_left_after_the_switch_goes_a_little_at_a_time(store: Store) -> None:
+def test_rows_are_trimmed_gradually_after_recording_is_disabled(store: Store) -> None:
     fill(store, *[KvSet(b"a", b"%d" % number) for number in range(9)])
     fill(store, TrimHistory(0, recording=False))
     assert store.meta.history_rows == 9
@@ -220,21 +223,21 @@ def test_what_is_left_after_the_switch_goes_a_little_at_a_time(store: Store) -> 
     assert (store.meta.history_rows, store.meta.history_bytes) == (0, 0)
 
 
-def test_no_entry_makes_the_window_twice_as_large_as_it_may_be(store: Store) -> None:
-    """A deleted tree is one entry, however large: on a volume that is nearly full it must not need room."""
+def test_no_entry_grows_the_history_beyond_twice_its_limit(store: Store) -> None:
+    """A tree delete of any size is one entry, and it must succeed on a nearly full volume."""
     fill(store, TrimHistory(0, bytes_max=10_000))
     fill(store, *[KvSet(b"tree/%d" % number, bytes(1000)) for number in range(30)])
     first = store.meta.history_bytes
     fill(store, KvDeleteTree(b"tree/"))
-    assert store.meta.history_bytes == first, "what it would have added was dropped"
+    assert store.meta.history_bytes == first, "the entry's changes were dropped"
     assert store.history_floor() == store.applied_index
     fill(store, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
-    assert [change.index for change in told(store, Position(32, None))] == [33, 34]
+    assert [change.index for change in all_changes(store, Position(32, None))] == [33, 34]
     with pytest.raises(Compacted):
         store.changes(Position(31, None))
 
 
-def test_a_full_window_begins_anew_until_it_is_trimmed(store: Store) -> None:
+def test_full_history_keeps_restarting_until_it_is_trimmed(store: Store) -> None:
     fill(store, TrimHistory(0, bytes_max=1000))
     for number in range(20):
         fill(store, KvSet(b"a", bytes([number]) * 300))
@@ -242,21 +245,23 @@ def test_a_full_window_begins_anew_until_it_is_trimmed(store: Store) -> None:
     assert store.history_floor() == store.applied_index
     bound = store.trim_bound(0, store.meta.history_bytes - 1000, 99)
     fill(store, TrimHistory(bound, bytes_max=1000), KvSet(b"a", b"x"))
-    assert [change.index for change in told(store, Position(store.history_floor(), None))] == [23]
+    assert [
+        change.index for change in all_changes(store, Position(store.history_floor(), None))
+    ] == [23]
 
 
-def test_a_transaction_that_does_not_fit_leaves_nothing_behind(store: Store) -> None:
+def test_transaction_that_overflows_the_history_leaves_no_rows(store: Store) -> None:
     fill(store, KvSet(b"a", bytes(3000)), KvSet(b"b", bytes(3000)), TrimHistory(0, bytes_max=2000))
     ops = tuple(TxnOp(Verb.SET, key, b"") for key in (b"a", b"b", b"c", b"d"))
     rows = store.meta.history_rows
     failed = TxnOp(Verb.GET, b"missing")
     fill(store, Txn((*ops, failed), 1000))
-    assert store.history_floor() == 0, "it failed, so it changes nothing"
+    assert store.history_floor() == 0, "a failed transaction changes nothing"
     fill(store, Txn(ops, 1000))
     assert (store.history_floor(), store.meta.history_rows) == (5, rows)
 
 
-def test_trimming_moves_no_index_and_no_digest(store: Store) -> None:
+def test_trimming_changes_neither_indexes_nor_digest(store: Store) -> None:
     fill(store, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     before = (store.digest, store.kv_index(), prefix_index(store, b"a"))
     fill(store, TrimHistory(99))
@@ -264,16 +269,14 @@ def test_trimming_moves_no_index_and_no_digest(store: Store) -> None:
     assert store.history_floor() == 3, "never above the entry itself"
 
 
-def test_the_digest_does_not_depend_on_whether_there_is_a_history(
-    engine: Engine, store: Store
-) -> None:
+def test_digest_does_not_depend_on_the_history(engine: Engine, store: Store) -> None:
     fill(store, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     digest = store.digest
     fill(store, TrimHistory(0, recording=False))
     assert store.digest == digest
 
 
-def test_a_trim_goes_by_whole_entries_and_not_too_many_at_a_time(store: Store) -> None:
+def test_trim_bound_covers_whole_entries_and_respects_the_limit(store: Store) -> None:
     fill(
         store,
         KvSet(b"a/1", b""),
@@ -285,22 +288,22 @@ def test_a_trim_goes_by_whole_entries_and_not_too_many_at_a_time(store: Store) -
     assert store.meta.history_rows == 7
     assert store.trim_bound(0, 0, 10) == 0
     assert store.trim_bound(1, 0, 10) == 1
-    assert store.trim_bound(4, 0, 10) == 4, "what one entry did goes as a whole"
+    assert store.trim_bound(4, 0, 10) == 4, "an entry is trimmed as a whole"
     assert store.trim_bound(7, 0, 10) == 5
     assert store.trim_bound(7, 0, 2) == 2
     assert store.trim_bound(0, 1, 10) == 1
     fill(store, TrimHistory(3))
-    assert store.trim_bound(1, 0, 1) == 4, "never nothing"
+    assert store.trim_bound(1, 0, 1) == 4, "a trim must make progress"
     assert store.meta.history_rows == 4
 
 
-def test_a_stored_value_stands_in_the_window_once(store: Store) -> None:
-    """Ten revisions of a value cost nine old values, and the new one is the key's own."""
+def test_each_value_is_stored_once(store: Store) -> None:
+    """Ten revisions store nine previous values, because the latest one is in the key's record."""
     fill(store, *[KvSet(b"a", bytes([number]) * 10_000) for number in range(10)])
     assert 9 * 10_000 < store.meta.history_bytes < 9 * 10_000 + 2_000
 
 
-def test_a_damaged_change_is_refused(engine: Engine, store: Store) -> None:
+def test_corrupt_change_is_rejected(engine: Engine, store: Store) -> None:
     fill(store, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     raw = revision_key(b"a", 2)
     row = engine.get(raw)
@@ -308,15 +311,15 @@ def test_a_damaged_change_is_refused(engine: Engine, store: Store) -> None:
     for bad in (b"", row[:3], b"\x09" + row[1:], row[:1] + b"\x07" + row[2:], row[:-1]):
         engine.write([(raw, bad)])
         with pytest.raises(CorruptLog):
-            told(store)
+            all_changes(store)
         assert check(store)
 
 
 @pytest.mark.parametrize(("level", "trims"), [(0, [10]), (1, [4, 4, 2])])
-def test_what_one_entry_did_leaves_the_window_at_once_and_the_disk_in_parts(
+def test_large_entry_leaves_the_history_immediately_and_the_disk_gradually(
     store: Store, monkeypatch: pytest.MonkeyPatch, level: int, trims: list[int]
 ) -> None:
-    """Else all writes would wait for the history of a deleted tree, as long as for the tree."""
+    """Otherwise trimming the history of a deleted tree would delay writes as long as the delete itself."""
     monkeypatch.setattr(history, "FORGOTTEN_MAX", 4)
     fill(store, *[KvSet(b"t/%d" % number, b"old") for number in range(10)], TrimHistory(4))
     fill(store, TrimHistory(10), RaiseLevel(level), KvDeleteTree(b"t/"), KvSet(b"t/9", b"new"))
@@ -327,7 +330,7 @@ def test_what_one_entry_did_leaves_the_window_at_once_and_the_disk_in_parts(
         assert (store.history_floor(), check(store)) == (deleted_at, [])
         with pytest.raises(Compacted):
             store.changes(Position(deleted_at, b"t/5"))
-        assert plain(told(store, Position(deleted_at, None))) == [
+        assert summarize(all_changes(store, Position(deleted_at, None))) == [
             (deleted_at + 1, b"t/9", Cause.PUT, None, b"new")
         ]
         assert store.as_of(b"t/9", deleted_at) is None

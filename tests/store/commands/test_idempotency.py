@@ -1,4 +1,4 @@
-"""Writes with a key of their own are executed once (RC-58), and are remembered within bounds."""
+"""Writes with an idempotency key are executed once (RC-58), and the stored results are limited."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def written(
     return Idempotent(key, print_, keys_max, 4096, command)
 
 
-def test_the_second_write_with_a_key_gets_the_first_ones_result(store: Store) -> None:
+def test_retry_returns_the_first_result(store: Store) -> None:
     first = apply(store, written(b"k", KvAdd(b"n", 5)))
     assert first == Result(5, 1, 1)
     apply(store, KvAdd(b"n", 1))
@@ -65,7 +65,7 @@ def test_the_second_write_with_a_key_gets_the_first_ones_result(store: Store) ->
     ],
     ids=repr,
 )
-def test_whatever_came_of_it_is_what_is_told_again(store: Store, command: Command) -> None:
+def test_every_kind_of_result_is_replayed(store: Store, command: Command) -> None:
     apply(store, KvSet(b"word", b"five"))
     first = apply(store, written(b"k", command))
     digest = store.digest
@@ -75,8 +75,8 @@ def test_whatever_came_of_it_is_what_is_told_again(store: Store, command: Comman
     assert store.digest == digest
 
 
-def test_a_session_that_was_made_is_named_again(store: Store) -> None:
-    """Each try makes up an id of its own; the first one's session is the one that exists."""
+def test_retried_session_create_returns_the_first_session_id(store: Store) -> None:
+    """Each attempt generates a new ID, but only the first session exists."""
 
     def create(session_id: str) -> Idempotent:
         return written(b"k", SessionCreate(session_id, "", "n", 0, RELEASE, "", 0, (), ()))
@@ -86,7 +86,7 @@ def test_a_session_that_was_made_is_named_again(store: Store) -> None:
     assert [session.session_id for session in store.sessions()] == [A]
 
 
-def test_another_request_with_the_same_key_is_refused(store: Store) -> None:
+def test_different_request_with_the_same_key_is_rejected(store: Store) -> None:
     apply(store, written(b"k", KvSet(b"a", b"1")))
     other = apply(store, written(b"k", KvSet(b"a", b"2"), b"another sixteen."))
     assert other == Result(Refused(RefusalReason.OTHER_REQUEST, 1), 2)
@@ -95,7 +95,7 @@ def test_another_request_with_the_same_key_is_refused(store: Store) -> None:
     assert pair.value == b"1"
 
 
-def test_a_result_too_large_to_keep_is_told_and_the_write_not_repeated(store: Store) -> None:
+def test_retry_of_a_write_with_an_oversized_result_fails_without_executing(store: Store) -> None:
     apply(store, KvSet(b"big", bytes(5000)))
     txn = Txn((TxnOp(Verb.GET, b"big"), TxnOp(Verb.SET, b"a", b"1")), 1 << 20)
     first = apply(store, written(b"k", txn))
@@ -103,7 +103,7 @@ def test_a_result_too_large_to_keep_is_told_and_the_write_not_repeated(store: St
     assert apply(store, written(b"k", txn)) == Result(Refused(RefusalReason.NOT_KEPT, 2), 2)
 
 
-def test_an_outcome_is_kept_to_the_byte_and_a_far_longer_one_is_not_packed() -> None:
+def test_result_size_limit_is_exact_and_huge_results_are_not_packed() -> None:
     def kept(pair: KVPair, count: int, bytes_max: int) -> object:
         write = Kept(1, 1, bytes(16), TxnOutcome((pair,) * count, ()))
         return decode_kept(b"ik", encode_kept(b"ik", write, bytes_max)).value
@@ -115,17 +115,17 @@ def test_an_outcome_is_kept_to_the_byte_and_a_far_longer_one_is_not_packed() -> 
     assert kept(cannot_be_packed, 101, size) == Refused(RefusalReason.NOT_KEPT, 1)
 
 
-def test_the_oldest_keys_go_first_and_the_bound_is_kept(store: Store) -> None:
+def test_oldest_keys_are_evicted_at_the_limit(store: Store) -> None:
     for number in range(700):
         entry = written(b"%d" % number, KvAdd(b"n", 1), keys_max=300)
         store.apply_batch([(store.applied_index + 1, entry)])
         assert store.idempotency_key_count() <= 300
     assert check(store) == []
     assert apply(store, written(b"699", KvAdd(b"n", 1))).value == 700
-    assert apply(store, written(b"0", KvAdd(b"n", 1))).value == 701, "it is forgotten"
+    assert apply(store, written(b"0", KvAdd(b"n", 1))).value == 701, "the key was evicted"
 
 
-def test_keys_are_forgotten_by_age(store: Store) -> None:
+def test_keys_are_reaped_by_age(store: Store) -> None:
     for number in range(5):
         apply(store, written(b"%d" % number, KvAdd(b"n", 1)))
     assert store.idempotency_bound(3, 2) == 2
@@ -150,13 +150,13 @@ VALUES = [
 
 
 @pytest.mark.parametrize("value", VALUES, ids=repr)
-def test_what_is_packed_comes_back(value: object) -> None:
+def test_pack_and_unpack_round_trip(value: object) -> None:
     back = unpack(pack(value))
     assert back == value
     assert type(back) is type(value)
 
 
-def test_what_was_not_packed_is_refused() -> None:
+def test_malformed_data_and_unsupported_types_are_rejected() -> None:
     good = pack((1, "text", (b"bytes",)))
     for size in range(len(good)):
         with pytest.raises(CorruptLog):
@@ -168,7 +168,7 @@ def test_what_was_not_packed_is_refused() -> None:
         pack(1.5)
 
 
-def test_damaged_results_are_refused_or_are_values() -> None:
+def test_corrupt_results_either_decode_or_raise_corrupt_log() -> None:
     rng = random.Random(5)
     pair = KVPair(b"k", b"v" * 9, 1, 2, 3, 4, "s")
     good = [
@@ -194,7 +194,7 @@ def test_damaged_results_are_refused_or_are_values() -> None:
     assert refused > 2000
 
 
-def test_a_record_of_an_unknown_form_is_refused() -> None:
+def test_record_with_an_unknown_format_is_rejected() -> None:
     pair = KVPair(b"k", b"v", 1, 2, 3, 4, "")
     kept = idempotency.Kept(7, 3, PRINT, TxnOutcome((pair,), ()))
     record = idempotency.encode_kept(b"ik", kept, 4096)

@@ -1,4 +1,4 @@
-"""What writes do to a key and its indexes, case by case, without sessions; and tombstones."""
+"""The effects of set and delete commands on keys, indexes and tombstones."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ def apply(store: Store, command: Command) -> Result:
 # --- set
 
 
-def test_the_first_write_creates(store: Store) -> None:
+def test_first_write_creates_the_key(store: Store) -> None:
     assert apply(store, KvSet(b"a", b"1", 7)) == Result(True, 1, 1)
     assert store.get(b"a") == KVPair(b"a", b"1", 7, 1, 1, 0, "")
 
 
 @pytest.mark.parametrize("change", [(b"2", 0), (b"1", 9), (b"", 0), (b"11", 0), (b"", 9)])
-def test_another_value_or_other_flags_move_only_the_modify_index(
+def test_new_value_or_flags_advance_only_the_modify_index(
     store: Store, change: tuple[bytes, int]
 ) -> None:
     apply(store, KvSet(b"a", b"1"))
@@ -44,7 +44,7 @@ def test_a_put_without_flags_clears_them(store: Store) -> None:
 
 
 @pytest.mark.parametrize("cas", [None, 1])
-def test_an_identical_write_is_true_and_changes_nothing(store: Store, cas: int | None) -> None:
+def test_identical_write_succeeds_and_changes_nothing(store: Store, cas: int | None) -> None:
     """It wakes no watcher and moves no index."""
     apply(store, KvSet(b"a", b"1", 7))
     digest, heard = store.digest, []
@@ -56,7 +56,7 @@ def test_an_identical_write_is_true_and_changes_nothing(store: Store, cas: int |
     assert heard == []
 
 
-def test_a_key_deleted_and_made_again_starts_over(store: Store) -> None:
+def test_recreated_key_gets_a_new_create_index(store: Store) -> None:
     apply(store, KvSet(b"a", b"1", 7))
     apply(store, KvDelete(b"a"))
     apply(store, KvSet(b"a", b"1"))
@@ -81,7 +81,7 @@ def test_cas_n_needs_the_key_and_its_modify_index(store: Store) -> None:
     assert apply(store, KvSet(b"a", b"3", cas=2)).value is False, "the create index does not count"
 
 
-def test_a_refused_cas_changes_nothing_at_all(store: Store) -> None:
+def test_failed_cas_changes_nothing(store: Store) -> None:
     apply(store, KvSet(b"a", b"1"))
     before = store.meta
     heard: list[object] = []
@@ -103,7 +103,7 @@ def test_delete_leaves_one_tombstone_and_moves_the_table_index(store: Store) -> 
     assert store.kv_index() == 2
 
 
-def test_deleting_a_missing_key_is_true_and_changes_nothing(store: Store) -> None:
+def test_deleting_a_missing_key_succeeds_and_changes_nothing(store: Store) -> None:
     apply(store, KvSet(b"a", b"1"))
     digest = store.digest
     for command in (KvDelete(b"b"), KvDelete(b"b", 5), KvDelete(b"b", 0), KvDeleteTree(b"b")):
@@ -127,8 +127,8 @@ def test_a_second_tombstone_of_a_key_replaces_the_first(store: Store) -> None:
     assert list_tombstones(store) == [(b"a", 6, False)]
 
 
-def test_a_tombstone_stays_when_the_key_comes_back(store: Store) -> None:
-    """Consul keeps it too: it is reaped by age only."""
+def test_tombstone_remains_when_the_key_is_recreated(store: Store) -> None:
+    """As in Consul, tombstones are removed only by age."""
     apply(store, KvSet(b"a", b"1"))
     apply(store, KvDelete(b"a"))
     apply(store, KvSet(b"a", b"1"))
@@ -144,7 +144,7 @@ def test_delete_tree_leaves_one_tombstone_for_the_prefix(store: Store) -> None:
     assert (store.count(), store.kv_index()) == (3, 7)
 
 
-def test_deleting_the_empty_prefix_leaves_none_but_moves_the_table_index(store: Store) -> None:
+def test_deleting_all_keys_writes_no_tombstone_but_advances_the_table_index(store: Store) -> None:
     for key in (b"", b"a", b"\xff\xff"):
         apply(store, KvSet(key, b"1"))
     assert apply(store, KvDeleteTree(b"")) == Result(True, 4)
@@ -153,7 +153,7 @@ def test_deleting_the_empty_prefix_leaves_none_but_moves_the_table_index(store: 
     assert store.kv_index() == 4, "there was nothing left to delete"
 
 
-def test_the_tombstones_of_a_key_and_of_a_tree_with_its_name_do_not_meet(store: Store) -> None:
+def test_key_and_tree_with_the_same_name_have_separate_tombstones(store: Store) -> None:
     apply(store, KvSet(b"a", b"1"))
     apply(store, KvDelete(b"a"))
     apply(store, KvSet(b"a", b"1"))
@@ -161,7 +161,7 @@ def test_the_tombstones_of_a_key_and_of_a_tree_with_its_name_do_not_meet(store: 
     assert list_tombstones(store) == [(b"a", 2, False), (b"a", 4, True)]
 
 
-def test_reap_forgets_tombstones_up_to_an_index_and_moves_no_index(store: Store) -> None:
+def test_reap_removes_tombstones_up_to_an_index_and_advances_no_index(store: Store) -> None:
     for key in (b"a", b"b", b"c/x"):
         apply(store, KvSet(key, b"1"))
     apply(store, KvDelete(b"b"))

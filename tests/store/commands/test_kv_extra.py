@@ -1,4 +1,4 @@
-"""What Consul cannot do: times to live, locks with conditions, counters, copies of prefixes."""
+"""KV features that Consul lacks: key TTLs, conditional locks, counters, copy and move."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def copy(source: bytes, target: bytes, **others: object) -> KvCopy:
 # --- time to live
 
 
-def test_a_key_with_a_time_to_live_is_listed_until_its_time_is_over(store: Store) -> None:
+def test_key_with_a_ttl_is_listed_until_it_expires(store: Store) -> None:
     assert apply(store, put(b"a", b"1", 30)) == Result(True, 1, 1)
     assert store.get(b"a") == KVPair(b"a", b"1", 0, 1, 1, 0, "")
     assert store.ttl(b"a") == (1, 30 * SECOND)
@@ -75,8 +75,8 @@ def test_a_key_with_a_time_to_live_is_listed_until_its_time_is_over(store: Store
     ],
     ids=repr,
 )
-def test_a_write_without_a_time_to_live_ends_it(store: Store, write: Command) -> None:
-    """Also one that is otherwise identical: what reads show has changed."""
+def test_write_without_a_ttl_removes_the_ttl(store: Store, write: Command) -> None:
+    """This counts as a change even if the value is identical, because reads show the TTL."""
     apply(store, put(b"a", b"1", 30))
     apply(store, session(A))
     apply(store, write)
@@ -88,32 +88,32 @@ def test_a_write_without_a_time_to_live_ends_it(store: Store, write: Command) ->
     assert store.get(b"a") == pair
 
 
-def test_a_conditional_write_that_fails_leaves_the_time_alone(store: Store) -> None:
+def test_failed_conditional_write_preserves_the_ttl(store: Store) -> None:
     apply(store, put(b"a", b"1", 30))
     assert apply(store, KvSet(b"a", b"2", 0, 7)).value is False
     assert apply(store, put(b"a", b"2", 60, cas=7)).value is False
     assert store.ttl(b"a") == (1, 30 * SECOND)
 
 
-def test_the_same_write_again_renews_the_time_and_changes_nothing_else(store: Store) -> None:
+def test_identical_write_only_renews_the_ttl(store: Store) -> None:
     heard: list[tuple[int, bytes, bool]] = []
     apply(store, put(b"a", b"1", 30))
     store.listeners[KeyChange] = lambda *change: heard.append(change)
     assert apply(store, put(b"a", b"1", 60)) == Result(True, 2, 1)
     assert (heard, store.kv_index()) == ([], 1)
     assert store.ttl(b"a") == (2, 60 * SECOND)
-    assert apply(store, KvExpire(((b"a", 1),))).value == 0, "it was written since"
+    assert apply(store, KvExpire(((b"a", 1),))).value == 0, "the TTL was renewed"
     assert apply(store, KvExpire(((b"a", 2),))).value == 1
     assert heard == [(4, b"a", False)]
 
 
-def test_a_time_to_live_for_a_key_that_had_none_is_a_change(store: Store) -> None:
+def test_adding_a_ttl_to_a_key_is_a_change(store: Store) -> None:
     apply(store, KvSet(b"a", b"1"))
     assert apply(store, put(b"a", b"1", 30)) == Result(True, 2, 2)
 
 
 @pytest.mark.parametrize("deletion", [KvDelete(b"a"), KvDeleteTree(b"")], ids=repr)
-def test_a_deletion_takes_the_time_with_it(store: Store, deletion: Command) -> None:
+def test_delete_removes_the_ttl(store: Store, deletion: Command) -> None:
     apply(store, put(b"a", b"1", 30))
     apply(store, deletion)
     apply(store, KvSet(b"a", b"new"))
@@ -122,7 +122,7 @@ def test_a_deletion_takes_the_time_with_it(store: Store, deletion: Command) -> N
     assert store.get(b"a") is not None
 
 
-def test_the_end_of_a_session_leaves_the_time_of_its_keys(store: Store) -> None:
+def test_destroying_a_session_preserves_the_ttl_of_its_keys(store: Store) -> None:
     apply(store, session(A))
     assert apply(store, put(b"a", b"1", 30, mode=PutMode.LOCK, session=A)).value is True
     apply(store, SessionDestroy(A))
@@ -132,7 +132,7 @@ def test_the_end_of_a_session_leaves_the_time_of_its_keys(store: Store) -> None:
     assert store.ttl(b"a") == (2, 30 * SECOND)
 
 
-def test_a_locked_key_whose_time_is_over_is_let_go(store: Store) -> None:
+def test_expired_key_is_unlocked_without_a_lock_delay(store: Store) -> None:
     apply(store, session(A, 15 * SECOND))
     apply(store, put(b"a", b"1", 30, mode=PutMode.LOCK, session=A))
     apply(store, KvExpire(((b"a", 2),)))
@@ -140,7 +140,7 @@ def test_a_locked_key_whose_time_is_over_is_let_go(store: Store) -> None:
     assert store.lock_delay(b"a") is None
 
 
-def test_the_listener_hears_of_beginnings_and_ends(store: Store) -> None:
+def test_listener_is_notified_when_a_ttl_starts_or_is_removed(store: Store) -> None:
     heard: list[tuple[bytes, int, int]] = []
     store.listeners[TtlChange] = lambda *change: heard.append(change)
     apply(store, put(b"a", b"1", 30))
@@ -157,14 +157,14 @@ def test_the_listener_hears_of_beginnings_and_ends(store: Store) -> None:
     ]
 
 
-def test_keys_with_a_time_are_paged(store: Store) -> None:
+def test_keys_with_a_ttl_are_paginated(store: Store) -> None:
     for name in (b"c", b"a", b"b"):
         apply(store, put(name, b"", 5))
     assert [row[0] for row in store.ttls(limit=2)] == [b"a", b"b"]
     assert [row[0] for row in store.ttls(after=b"b", limit=2)] == [b"c"]
 
 
-# --- locks with conditions, and without the value
+# --- conditional locks, and locks that preserve the value
 
 
 def test_a_lock_can_have_a_condition_and_keep_the_value(store: Store) -> None:
@@ -182,7 +182,7 @@ def test_a_lock_can_have_a_condition_and_keep_the_value(store: Store) -> None:
     assert store.get(b"a") == KVPair(b"a", b"1", 7, 3, 9, 1, "")
 
 
-def test_a_lock_that_was_judged_before_the_delay_is_refused(store: Store) -> None:
+def test_lock_proposed_before_a_lock_delay_began_fails(store: Store) -> None:
     apply(store, session(A, 15 * SECOND))
     apply(store, put(b"a", mode=PutMode.LOCK, session=A))
     apply(store, session(B))
@@ -193,7 +193,7 @@ def test_a_lock_that_was_judged_before_the_delay_is_refused(store: Store) -> Non
 
 
 def test_a_holder_whose_lock_index_was_reset_can_lock_again(store: Store) -> None:
-    """LockIndex 0 is no refusal."""
+    """A LockIndex of 0 must not be mistaken for False."""
     apply(store, session(A))
     apply(store, KvLock(b"a", b"1", A))
     apply(store, KvSet(b"a", b"2"))
@@ -204,7 +204,7 @@ def test_a_holder_whose_lock_index_was_reset_can_lock_again(store: Store) -> Non
 # --- counters
 
 
-def test_a_counter_begins_at_nothing_and_keeps_everything_else(store: Store) -> None:
+def test_counter_starts_at_zero_and_preserves_flags_and_lock(store: Store) -> None:
     assert apply(store, KvAdd(b"n", 5)) == Result(5, 1, 1)
     assert apply(store, KvAdd(b"n", -7)) == Result(-2, 2, 2)
     assert store.get(b"n") == KVPair(b"n", b"-2", 0, 1, 2, 0, "")
@@ -214,7 +214,7 @@ def test_a_counter_begins_at_nothing_and_keeps_everything_else(store: Store) -> 
     assert store.get(b"n") == KVPair(b"n", b"42", 9, 1, 5, 1, A)
 
 
-def test_adding_nothing_changes_nothing(store: Store) -> None:
+def test_adding_zero_changes_nothing(store: Store) -> None:
     apply(store, KvSet(b"n", b"+7\n"))
     assert apply(store, KvAdd(b"n", 0)) == Result(7, 2, 1)
     assert store.kv_index() == 1
@@ -223,7 +223,7 @@ def test_adding_nothing_changes_nothing(store: Store) -> None:
 @pytest.mark.parametrize(
     "value", [b"", b"x", b"1.5", b"0x10", b"1 2", b"1_0", b"9" * 30, "٣".encode()]
 )
-def test_what_is_no_number_is_refused(store: Store, value: bytes) -> None:
+def test_adding_to_a_non_numeric_value_is_rejected(store: Store, value: bytes) -> None:
     apply(store, KvSet(b"n", value))
     assert apply(store, KvAdd(b"n", 1)).value == Refused(RefusalReason.NOT_A_NUMBER)
     assert store.kv_index() == 1
@@ -244,8 +244,8 @@ def test_a_counter_can_have_a_condition(store: Store) -> None:
     assert apply(store, KvAdd(b"n", 1, 2)).value == 2
 
 
-def test_a_counters_time_goes_on_unless_it_is_told(store: Store) -> None:
-    """So that a window of time can be counted in."""
+def test_counter_keeps_its_ttl_unless_a_new_one_is_given(store: Store) -> None:
+    """This allows counting within a fixed time window."""
     apply(store, KvAdd(b"n", 1, None, 60 * SECOND))
     apply(store, KvAdd(b"n", 1))
     assert store.ttl(b"n") == (1, 60 * SECOND)
@@ -258,7 +258,7 @@ def test_a_counters_time_goes_on_unless_it_is_told(store: Store) -> None:
 
 @pytest.fixture
 def tree(store: Store) -> Store:
-    """``a/1`` = x with flags, ``a/2`` = y for 30 s, ``b`` = z; up to index 3."""
+    """At index 3: ``a/1`` = x with flags, ``a/2`` = y with a TTL of 30 s, and ``b`` = z."""
     apply(store, KvSet(b"a/1", b"x", 7))
     apply(store, put(b"a/2", b"y", 30))
     apply(store, KvSet(b"b", b"z"))
@@ -273,7 +273,7 @@ def test_a_prefix_is_copied_in_one_entry(tree: Store) -> None:
     assert apply(tree, copy(b"a/", b"c/d/")) == Result(2, 4)
     assert names(tree) == [b"a/1", b"a/2", b"b", b"c/d/1", b"c/d/2"]
     assert tree.get(b"c/d/1") == KVPair(b"c/d/1", b"x", 7, 4, 4, 0, "")
-    assert tree.ttl(b"c/d/2") == (4, 30 * SECOND), "the copy's time begins anew"
+    assert tree.ttl(b"c/d/2") == (4, 30 * SECOND), "the copy's TTL restarts"
 
 
 def test_a_prefix_is_moved_in_one_entry(tree: Store) -> None:
@@ -285,13 +285,13 @@ def test_a_prefix_is_moved_in_one_entry(tree: Store) -> None:
     assert {key for _, key, _ in heard} == {b"a/1", b"a/2", b"c/1", b"c/2"}
 
 
-def test_one_key_is_copied_without_what_only_begins_like_it(tree: Store) -> None:
+def test_single_key_copy_ignores_keys_with_the_same_prefix(tree: Store) -> None:
     apply(tree, KvSet(b"b2", b"other"))
     assert apply(tree, copy(b"b", b"x", tree=False)).value == 1
     assert names(tree) == [b"a/1", b"a/2", b"b", b"b2", b"x"]
 
 
-def test_a_key_that_exists_refuses_the_whole_unless_overwritten(tree: Store) -> None:
+def test_existing_target_fails_the_copy_unless_overwrite_is_set(tree: Store) -> None:
     apply(tree, KvSet(b"c/2", b"here", 1))
     before = tree.digest
     assert apply(tree, copy(b"a/", b"c/")).value == Refused(RefusalReason.TARGET_EXISTS, 0, b"c/2")
@@ -322,11 +322,11 @@ def test_a_locked_key_is_not_moved_and_an_overwritten_one_stays_locked(tree: Sto
 
 
 @pytest.mark.parametrize("bounds", [{"keys_max": 1}, {"bytes_max": 100}], ids=repr)
-def test_more_than_the_entry_allows_is_refused(tree: Store, bounds: dict[str, int]) -> None:
+def test_copy_above_its_limits_is_rejected(tree: Store, bounds: dict[str, int]) -> None:
     assert apply(tree, copy(b"a/", b"c/", **bounds)).value == Refused(RefusalReason.TOO_MUCH)
 
 
-def test_no_key_becomes_empty_or_too_long(tree: Store) -> None:
+def test_empty_or_oversized_target_key_is_rejected(tree: Store) -> None:
     long = copy(b"a/", b"c/" + b"x" * 62)
     assert apply(tree, long).value == Refused(RefusalReason.KEY_LENGTH, 0, b"a/1")
     assert apply(tree, copy(b"b", b"")).value == Refused(RefusalReason.KEY_LENGTH, 0, b"b")
@@ -334,7 +334,7 @@ def test_no_key_becomes_empty_or_too_long(tree: Store) -> None:
     assert names(tree) == [b"1", b"2", b"b"]
 
 
-def test_nothing_to_copy_is_told(tree: Store) -> None:
+def test_missing_source_is_reported(tree: Store) -> None:
     assert apply(tree, copy(b"none", b"c")).value == Refused(RefusalReason.NO_SOURCE)
     assert apply(tree, copy(b"a", b"c", tree=False)).value == Refused(RefusalReason.NO_SOURCE)
 
@@ -349,7 +349,7 @@ def test_prefixes_may_overlap(tree: Store) -> None:
     assert names(tree) == [b"a/1", b"a/2", b"a/a/1", b"a/a/2", b"b"]
 
 
-def test_a_move_and_back_leaves_what_was(tree: Store) -> None:
+def test_moving_a_tree_and_back_restores_it(tree: Store) -> None:
     before = [(pair.key, pair.value, pair.flags) for pair in list_pairs(tree)]
     apply(tree, copy(b"", b"all/", move=True))
     assert all(name.startswith(b"all/") for name in names(tree))
@@ -357,7 +357,7 @@ def test_a_move_and_back_leaves_what_was(tree: Store) -> None:
     assert [(pair.key, pair.value, pair.flags) for pair in list_pairs(tree)] == before
 
 
-# --- all of it: batches do not matter, and a snapshot holds everything
+# --- all commands: batch boundaries and snapshots
 
 
 def _commands(rng: random.Random) -> Iterator[Command]:
@@ -395,7 +395,7 @@ def _commands(rng: random.Random) -> Iterator[Command]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_batches_change_no_result_and_no_digest(
+def test_batch_boundaries_affect_neither_results_nor_digest(
     new_engine: Callable[[], Engine], seed: int
 ) -> None:
     rng = random.Random(seed)

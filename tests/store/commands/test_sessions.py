@@ -1,4 +1,4 @@
-"""Sessions and locks, case by case; and what the leader could not see yet."""
+"""Sessions, locks and lock-delays, including races with the leader's checks."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def apply(store: Store, command: Command) -> Result:
 
 @pytest.fixture
 def locked(store: Store) -> Store:
-    """Sessions A and B since 1 and 2; A holds ``a`` = ``1``, flags 7, since 3."""
+    """Sessions A and B from indexes 1 and 2. At index 3, A locks ``a`` = ``1`` with flags 7."""
     apply(store, session(A))
     apply(store, session(B))
     assert apply(store, KvLock(b"a", b"1", A, 7)) == Result(True, 3, 3)
@@ -50,7 +50,7 @@ def locked(store: Store) -> Store:
 # --- acquire and release
 
 
-def test_acquire_makes_a_missing_key_with_lock_index_one(locked: Store) -> None:
+def test_acquire_creates_a_missing_key_with_lock_index_one(locked: Store) -> None:
     assert locked.get(b"a") == KVPair(b"a", b"1", 7, 3, 3, 1, A)
     assert list_held(locked, A) == [b"a"]
 
@@ -74,13 +74,13 @@ def test_acquire_by_the_holder_with_another_value_keeps_the_lock_index(locked: S
     assert locked.get(b"a") == KVPair(b"a", b"2", 0, 3, 4, 1, A)
 
 
-def test_acquire_by_another_is_false_and_never_changes_the_value(locked: Store) -> None:
+def test_acquire_by_another_session_fails_and_preserves_the_value(locked: Store) -> None:
     assert apply(locked, KvLock(b"a", b"2", B)) == Result(False, 4)
     assert locked.get(b"a") == KVPair(b"a", b"1", 7, 3, 3, 1, A)
 
 
 @pytest.mark.parametrize("who", [B[:-1] + "0", "short", "", "ç" * 18])
-def test_acquire_without_a_session_is_told_apart_from_false(locked: Store, who: str) -> None:
+def test_acquire_with_an_unknown_session_returns_none(locked: Store, who: str) -> None:
     assert apply(locked, KvLock(b"a", b"2", who)) == Result(None, 4)
     assert apply(locked, KvLock(b"new", b"2", who)) == Result(None, 5)
     assert locked.get(b"new") is None
@@ -93,7 +93,7 @@ def test_release_by_the_holder_replaces_value_and_flags(locked: Store) -> None:
 
 
 @pytest.mark.parametrize("who", [B, "any text", ""])
-def test_release_by_anybody_else_is_false(locked: Store, who: str) -> None:
+def test_release_by_another_session_fails(locked: Store, who: str) -> None:
     apply(locked, KvSet(b"free", b""))
     for key in (b"a", b"free", b"missing"):
         assert apply(locked, KvUnlock(key, b"2", who)).value is False
@@ -104,7 +104,7 @@ def test_release_by_anybody_else_is_false(locked: Store, who: str) -> None:
 def test_a_plain_put_resets_the_lock_index_and_keeps_the_session(
     locked: Store, cas: int | None
 ) -> None:
-    """Surprising, and Consul's."""
+    """This is surprising, but it matches Consul."""
     assert apply(locked, KvSet(b"a", b"1", 7, cas)) == Result(True, 4, 4)
     assert locked.get(b"a") == KVPair(b"a", b"1", 7, 3, 4, 0, A)
     assert apply(locked, KvSet(b"a", b"1", 7)) == Result(True, 5, 4), "now it is identical"
@@ -112,19 +112,17 @@ def test_a_plain_put_resets_the_lock_index_and_keeps_the_session(
 
 
 @pytest.mark.parametrize("command", [KvDelete(b"a"), KvDelete(b"a", 3), KvDeleteTree(b"")])
-def test_a_deletion_takes_the_lock_along_without_lock_delay(
-    locked: Store, command: Command
-) -> None:
+def test_delete_releases_the_lock_without_a_lock_delay(locked: Store, command: Command) -> None:
     assert apply(locked, command).value is True
     assert (list_held(locked, A), locked.lock_delay(b"a")) == ([], None)
     assert apply(locked, KvLock(b"a", b"1", B)).value is True
     assert locked.get(b"a") == KVPair(b"a", b"1", 0, 5, 5, 1, B)
 
 
-# --- the end of a session
+# --- destroying a session
 
 
-def test_the_end_releases_every_key_in_one_entry(locked: Store) -> None:
+def test_destroy_releases_every_key_in_one_entry(locked: Store) -> None:
     apply(locked, KvLock(b"b", b"2", A))
     apply(locked, KvLock(b"c", b"3", B))
     assert apply(locked, SessionDestroy(A)) == Result(True, 6)
@@ -140,7 +138,7 @@ def test_the_end_releases_every_key_in_one_entry(locked: Store) -> None:
     assert locked.lock_delay(b"c") is None
 
 
-def test_the_end_deletes_when_it_was_asked_to(store: Store) -> None:
+def test_destroy_deletes_the_keys_with_behavior_delete(store: Store) -> None:
     apply(store, session(A, behavior=DELETE))
     apply(store, KvLock(b"a", b"1", A))
     apply(store, KvSet(b"b", b"1"))
@@ -150,20 +148,20 @@ def test_the_end_deletes_when_it_was_asked_to(store: Store) -> None:
     assert store.lock_delay(b"a") == (4, 15 * SECOND), "also when the key was deleted"
 
 
-def test_the_end_of_an_unknown_session_is_true_and_changes_nothing(locked: Store) -> None:
+def test_destroying_an_unknown_session_succeeds_and_changes_nothing(locked: Store) -> None:
     digest = locked.digest
     assert apply(locked, SessionDestroy(B[:-1] + "0")) == Result(True, 4)
     assert (locked.digest, locked.session_index()) == (digest, 2)
 
 
-def test_a_session_made_twice_stays_what_it_was(locked: Store) -> None:
+def test_duplicate_session_id_leaves_the_session_unchanged(locked: Store) -> None:
     assert apply(locked, session(A, 0)) == Result(False, 4)
     made = locked.session(A)
     assert made == Session(A, "", "n1", 15 * SECOND, RELEASE, "", 0, ("serfHealth",), (), 1, 1)
 
 
 @pytest.mark.parametrize("delay_ns", [0, -5])
-def test_no_lock_delay_when_none_was_asked_for(store: Store, delay_ns: int) -> None:
+def test_zero_or_negative_lock_delay_starts_no_delay(store: Store, delay_ns: int) -> None:
     apply(store, session(A, delay_ns))
     apply(store, session(B))
     apply(store, KvLock(b"a", b"1", A))
@@ -173,20 +171,20 @@ def test_no_lock_delay_when_none_was_asked_for(store: Store, delay_ns: int) -> N
     assert store.get(b"a") == KVPair(b"a", b"2", 0, 3, 5, 2, B)
 
 
-def test_a_lock_delay_above_a_minute_acts_as_a_minute(store: Store) -> None:
+def test_lock_delay_is_capped_at_one_minute(store: Store) -> None:
     apply(store, session(A, 3600 * SECOND))
     apply(store, KvLock(b"a", b"1", A))
     apply(store, SessionDestroy(A))
     assert store.lock_delay(b"a") == (3, 60 * SECOND)
 
 
-def test_a_lock_that_was_judged_before_the_end_is_refused(locked: Store) -> None:
-    """RC-62: the leader proposed it with its eye on index 3, the session ended at 4. Time has no say."""
+def test_lock_proposed_before_the_session_was_destroyed_fails(locked: Store) -> None:
+    """RC-62: the leader checked the lock at index 3, and the session was destroyed at index 4."""
     locked.apply_batch([(4, SessionDestroy(A)), (5, KvLock(b"a", b"2", B, as_of=3))])
     assert locked.get(b"a") == KVPair(b"a", b"1", 7, 3, 4, 1, "")
     assert apply(locked, KvLock(b"a", b"2", B, as_of=3)).value is False
     assert apply(locked, KvLock(b"a", b"2", B, as_of=4)).value is True
-    assert locked.lock_delay(b"a") is None, "it is over, or the leader would not have proposed it"
+    assert locked.lock_delay(b"a") is None, "a successful lock removes the delay"
 
 
 def test_a_plain_put_and_a_deletion_leave_the_lock_delay(locked: Store) -> None:
@@ -197,7 +195,7 @@ def test_a_plain_put_and_a_deletion_leave_the_lock_delay(locked: Store) -> None:
     assert apply(locked, KvLock(b"a", b"2", B, as_of=3)).value is False
 
 
-def test_a_later_end_begins_the_lock_delay_anew(locked: Store) -> None:
+def test_second_destroy_restarts_the_lock_delay(locked: Store) -> None:
     apply(locked, SessionDestroy(A))
     apply(locked, KvLock(b"a", b"2", B, as_of=4))
     apply(locked, SessionDestroy(B))
@@ -207,7 +205,7 @@ def test_a_later_end_begins_the_lock_delay_anew(locked: Store) -> None:
     assert locked.lock_delay(b"a") is None
 
 
-def test_reaping_takes_the_oldest_and_moves_no_index(store: Store) -> None:
+def test_reap_removes_the_oldest_lock_delays_and_advances_no_index(store: Store) -> None:
     for number, key in enumerate((b"a", b"b", b"c")):
         session_id = f"{number:08d}{A[8:]}"
         apply(store, session(session_id))
@@ -236,7 +234,7 @@ def test_sessions_are_listed_in_pages_by_id(store: Store) -> None:
     assert store.meta.sessions == 4
 
 
-def test_listeners_hear_of_sessions_after_the_batch(locked: Store) -> None:
+def test_listeners_are_notified_of_sessions_after_the_batch(locked: Store) -> None:
     heard: list[tuple[int, str, bool]] = []
     locked.listeners[SessionChange] = lambda index, who, session: heard.append(
         (index, who, session is not None)
@@ -252,8 +250,8 @@ def test_listeners_hear_of_sessions_after_the_batch(locked: Store) -> None:
     assert heard == [(6, "", False)]
 
 
-def test_where_batches_end_changes_nothing(new_engine: Callable[[], Engine]) -> None:
-    """RC-28."""
+def test_batch_boundaries_do_not_affect_the_state(new_engine: Callable[[], Engine]) -> None:
+    """Nodes may batch the same entries differently (RC-28)."""
     commands: list[Command] = [
         session(A),
         session(B, 0, DELETE),

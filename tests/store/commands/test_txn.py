@@ -1,4 +1,4 @@
-"""Transactions: every verb, every way to fail, and all or nothing (RC-66)."""
+"""Transactions: every verb, every failure, and atomicity (RC-66)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ def op(verb: Verb, key: bytes, **members: object) -> TxnOp:
 
 @pytest.fixture
 def filled(store: Store) -> Store:
-    """Sessions A and B; ``a`` = 1 since 3, ``b/x`` and ``b/y`` since 4 and 5, ``held`` by A since 6."""
+    """Sessions A and B, ``a`` = 1 at index 3, ``b/x`` and ``b/y`` at 4 and 5, and ``held`` locked by A
+    at 6.
+    """
     store.apply_batch(
         [
             (1, SessionCreate(A, "", "n", 10**9, RELEASE, "", 0, (), ())),
@@ -83,7 +85,9 @@ PAIR_A = KVPair(b"a", b"1", 7, 3, 3, 0, "")
     ],
     ids=lambda value: repr(value) if isinstance(value, TxnOp) else "",
 )
-def test_every_verb_that_succeeds(filled: Store, operation: TxnOp, returned: list[KVPair]) -> None:
+def test_each_successful_verb_returns_its_pairs(
+    filled: Store, operation: TxnOp, returned: list[KVPair]
+) -> None:
     assert run(filled, operation) == TxnOutcome(tuple(returned), ())
 
 
@@ -112,7 +116,7 @@ def test_every_verb_that_succeeds(filled: Store, operation: TxnOp, returned: lis
     ],
     ids=lambda value: repr(value) if isinstance(value, TxnOp) else "",
 )
-def test_every_verb_that_fails_takes_the_others_back(
+def test_each_failing_verb_rolls_back_the_transaction(
     filled: Store, operation: TxnOp, reason: TxnErrorReason, detail: int | str
 ) -> None:
     before, heard = filled.meta, []
@@ -133,8 +137,7 @@ def test_every_verb_that_fails_takes_the_others_back(
     assert heard == []
 
 
-def test_all_failures_are_told(filled: Store) -> None:
-    """Not only the first."""
+def test_all_failed_operations_are_reported(filled: Store) -> None:
     outcome = run(
         filled,
         op(Verb.GET, b"n"),
@@ -193,8 +196,8 @@ def test_one_batch_may_hold_transactions_that_build_on_each_other(filled: Store)
     assert check(filled) == []
 
 
-def test_gets_return_no_more_than_was_agreed(filled: Store) -> None:
-    """The bound is in the command, so it is the same on every node and in every version."""
+def test_reads_are_limited_by_read_bytes_max(filled: Store) -> None:
+    """The limit is part of the command, so it is the same on every node and in every version."""
     tree = op(Verb.GET_TREE, b"b/")
     assert run(filled, tree, room=2 * (64 + 4)).errors == ()
     assert run(filled, tree, room=2 * (64 + 4) - 1).errors == (
@@ -206,7 +209,7 @@ def test_gets_return_no_more_than_was_agreed(filled: Store) -> None:
     assert run(filled, op(Verb.SET, b"a", value=b"x" * 300), room=0).errors == ()
 
 
-def test_a_lock_that_was_judged_before_the_end_of_a_session_is_refused(filled: Store) -> None:
+def test_lock_proposed_before_a_session_was_destroyed_fails(filled: Store) -> None:
     """RC-62, as for a plain acquire."""
     filled.apply_batch([(7, SessionDestroy(A))])
     lock = op(Verb.LOCK, b"held", session=B)
@@ -214,7 +217,7 @@ def test_a_lock_that_was_judged_before_the_end_of_a_session_is_refused(filled: S
     assert run(filled, lock, as_of=7).errors == ()
 
 
-def test_an_evaluation_keeps_nothing(filled: Store) -> None:
+def test_evaluate_changes_nothing(filled: Store) -> None:
     before, rows = filled.meta, list(filled.engine.scan(b"", None))
     command = Txn((op(Verb.SET, b"n", value=b"1"), op(Verb.GET, b"n")), 999)
     outcome = filled.evaluate(command)

@@ -1,4 +1,4 @@
-"""Decoded rows of the registry: what is remembered of them."""
+"""The cache of decoded catalog rows."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ def record(output: str, raw: bytes = RAW) -> bytes:
 
 
 def test_an_unchanged_record_is_decoded_once() -> None:
-    """That is what it is for."""
     rows = DecodedRows()
     assert rows.read(Check, RAW, record("a")) is rows.read(Check, RAW, record("a"))
 
 
-def test_reports_of_a_check_take_no_memory() -> None:
-    """A check with a time to live writes a record every few seconds, for ever."""
+def test_check_updates_do_not_grow_the_cache() -> None:
+    """A TTL check writes a new record every few seconds."""
     rows = DecodedRows()
     for number in range(1000):
         output = f"{number:04}"
@@ -29,8 +28,8 @@ def test_reports_of_a_check_take_no_memory() -> None:
     assert rows.bytes == 0
 
 
-def test_what_is_remembered_has_a_bound_in_bytes() -> None:
-    """The output of a check may have kilobytes."""
+def test_cache_is_limited_in_bytes() -> None:
+    """The output of a check can be several kilobytes long."""
     rows = DecodedRows()
     for number in range(1200):
         raw = check_key("n1", str(number))

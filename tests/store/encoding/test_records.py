@@ -1,4 +1,4 @@
-"""The bytes on disk: they must not change by accident, and damage must be refused."""
+"""The on-disk formats must not change by accident, and corrupt records must be rejected."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ from tests.store.memory import MemoryEngine
 uint64 = st.integers(0, 2**64 - 1)
 
 
-def test_the_form_on_disk_is_what_it_was() -> None:
-    """Data directories outlive versions: whoever changes this adds a version and an upgrade test."""
+def test_on_disk_format_of_keys_is_stable() -> None:
+    """Data directories outlive releases, so a format change needs a new version and an upgrade test."""
     engine = MemoryEngine()
     Store(engine).apply_batch(
         [(1, KvSet(b"a", b"xy", 258)), (2, KvSet(b"b", b"")), (3, KvDelete(b"b"))]
@@ -74,7 +74,7 @@ def test_the_form_on_disk_is_what_it_was() -> None:
     ) == 2**128 + int("9f9764909aa2d43e585c3658dd8853d9", 16), "the digest is the sum of the marks"
 
 
-def test_the_form_of_sessions_and_locks_on_disk_is_what_it_was() -> None:
+def test_on_disk_format_of_sessions_and_locks_is_stable() -> None:
     engine = MemoryEngine()
     one, two = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77", "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
     Store(engine).apply_batch(
@@ -98,7 +98,7 @@ def test_the_form_of_sessions_and_locks_on_disk_is_what_it_was() -> None:
     }
     number = "%02x00000000000000"
     assert {key: value[32:] or value for key, value in rows.items()} == {
-        # What binds a session to its node, and to its check there.
+        # The rows that bind the session to its node and to its check.
         b"Bn1\0\0" + one.encode(): "",
         b"Bn1\0c\0" + one.encode(): "",
         # Version, index, nanoseconds.
@@ -147,20 +147,20 @@ def test_the_meta_record_round_trips(
     assert decode_meta(encode_meta(meta)) == meta
 
 
-def test_a_meta_record_that_contradicts_itself_is_refused() -> None:
+def test_inconsistent_meta_record_is_rejected() -> None:
     for meta in (Meta(1, 2, 0), Meta(5, 2, 3), Meta(5, 2, 1, session_index=6)):
         with pytest.raises(CorruptLog):
             decode_meta(encode_meta(meta))
 
 
 @pytest.mark.parametrize("record", [b"", bytes(49), bytes(60), bytes(16) + b"\x01\x05" + bytes(34)])
-def test_a_key_record_of_an_unknown_form_is_refused(record: bytes) -> None:
+def test_key_record_with_an_unknown_format_is_rejected(record: bytes) -> None:
     with pytest.raises(CorruptLog):
         decode_key(b"ka", record)
 
 
 @pytest.mark.parametrize("record", [b"", bytes(25), bytes(16) + b"\x02" + bytes(8)])
-def test_a_tombstone_of_an_unknown_form_is_refused(record: bytes) -> None:
+def test_tombstone_with_an_unknown_format_is_rejected(record: bytes) -> None:
     with pytest.raises(CorruptLog):
         decode_tombstone(b"ga", record)
     with pytest.raises(CorruptLog):
