@@ -1,24 +1,22 @@
-"""The HTTP port: Consul's API under ``/v1``, our own routes beside it, and the web page.
+"""The HTTP API: Consul's routes under ``/v1``, kvnode's own routes, and the web UI.
 
-What it is
-----------
-The only room that knows URLs and JSON. It turns requests into the replica's commands and reads, and
-results into answers. Under ``/v1`` the law is Consul's HTTP API (developer.hashicorp.com/consul/api-docs), to
-the word of an error, and as its servers answer where that differs from the page.
-``docs/reference/api.md`` says what is different here, and is the law for the rest.
+This package translates requests into the replica's commands and reads, and their results into
+responses. Under ``/v1`` it follows Consul's HTTP API (developer.hashicorp.com/consul/api-docs),
+including the error messages. Where Consul's servers differ from that documentation, it follows the
+servers. ``docs/reference/api.md`` lists the deviations and specifies the other routes.
 
-How it is built
----------------
+Request flow
+------------
 ::
 
-    bytes ─► fast.py  (lean shell: GET PUT POST DELETE of the KV routes)  ─► kv.parse ──────────┐
-        │                                                                                       ▼
-        └──► app.py   (aiohttp shell: every route, any odd request) ─► router ─► handler ─► runner ─► replica
+    socket ─► fast path (GET, PUT, POST, DELETE of keys) ─► kv.parse ──────────┐
+                 │                                                             ▼
+                 └──► aiohttp server (every route) ─► router ─► handler ─► runner ─► replica
 
-How a route is declared
------------------------
-Each module of routes has a class whose ``routes`` lists them: method, path, handler, parameters. A handler
-takes a ``Request`` and says what it wants; ``runner`` does it, for all routes in the same way::
+Declaring a route
+-----------------
+Each module in ``routes`` lists its routes with their method, path, handler and parameters. A handler
+takes a ``Request`` and returns an operation, which ``runner`` executes::
 
     def routes(self):
         return (Route("GET", "/v1/session/info/", self.info, BLOCKING, namespaced=True), …)
@@ -27,59 +25,54 @@ takes a ``Request`` and says what it wants; ``runner`` does it, for all routes i
         # … parse request.rest and request.options …
         return Read(options, answer, watch)
 
-- ``Read(options, answer, watch)``: ``answer`` looks at the store once it may be read, and returns what it
-  ``Found``. The runner sees to consistency, staleness, waiting for news (``watch``), headers and errors.
-- ``Write(command, answer)``: the command is replicated, and ``answer`` is given its result.
-- ``Ask(ask, answer)``: the replica is asked something else, such as to renew a session.
-- What takes several steps is a coroutine that returns a ``Response`` or a ``Stream``.
-- A mistake in the request is a ``Refusal``, raised wherever it is found.
+- ``Read(options, answer, watch)`` calls ``answer`` to read the store. The runner handles consistency,
+  staleness, blocking (``watch``), headers and errors.
+- ``Write(command, answer)`` replicates the command and passes its result to ``answer``.
+- ``Ask(ask, answer)`` calls another method of the replica, for example to renew a session.
+- A handler that needs several steps is a coroutine that returns a ``Response`` or a ``Stream``.
+- A handler rejects an invalid request by raising ``Refusal``.
 
-The parameters, and the first line of the handler's docstring, are also what ``/openapi.json`` and
-``docs/reference/routes.md`` say (``make docs`` writes the page). What bodies and answers look like is in
-``openapi.json``. So a new parameter is a ``Parameter`` beside the code that reads it.
+The declared parameters and the first line of the handler's docstring appear in ``/openapi.json`` and in
+``docs/reference/routes.md`` (``make docs``). The schemas of the bodies are in the file
+``openapi.json``. To add a parameter, declare a ``Parameter`` next to the code that reads it.
 
-Where to look
--------------
-- ``routes``: the API, a module for each part of it; ``routes.table`` gathers them.
-- ``operations`` has the values above, ``parameters`` what several routes take, ``runner`` does the work.
-  ``blocking`` lets watchers wait, and answers them a few at a time; ``lists`` builds long answers a little at
-  a time, those of keys with ``key_lists``, others with ``items``; ``shared`` keeps what was made of the
-  newest state for whoever asks the same; ``kvnode.scheduling.budget`` gives each kind of such work its
-  share of a turn.
-- ``connections``: the two shells. ``server`` listens and closes, ``gate`` counts what clients pile up.
-- ``registry``: what may stand in a registration's body, how it is shown, Consul's filter expressions.
-- ``errors`` turns every error into an answer. ``golang``, ``session_ids`` and ``paths`` hold the pieces of Go
-  that show through Consul's API.
+Modules
+-------
+- ``routes``: one module per part of the API; ``routes.table`` collects them.
+- ``operations``, ``parameters``, ``runner``: the operations above, shared parameters, and their execution.
+- ``blocking``: blocking queries. ``listing``: long responses, built within a time budget and cached.
+- ``server``: the listener, the fast path and the aiohttp server. ``admission``: their shared limits.
+- ``errors``: translates errors into responses.
+- ``paths``, ``query_string``, ``query_options``: URL parsing that matches Go's.
 
-Vocabulary
-----------
-- *shell*: code that reads requests from a socket and writes answers.
-- *own route*: one that Consul does not have; its errors use the status codes that fit best.
-- *head*: ready header lines as bytes, see ``messages.Response``.
-- *gate*: the bounds on everything that clients can pile up.
+Terms
+-----
+- *own route*: a route that Consul does not have. Its errors use the most fitting status codes.
+- *head*: encoded header lines; see ``messages.Response``.
 
 Invariants
 ----------
-- A write is proposed at most once per request, and only after the whole request was received, parsed
-  and found good. Whoever gets a 4xx knows that nothing was stored.
-- A write whose outcome is unknown says so in its text and is never reported as failed (RC-58).
-- Under ``/v1`` nothing answers 429 or 503: these make Consul's clients drop their locks. Only where the code
-  is the answer itself (``agent/health/service``, ``autopilot/health``) it is Consul's, and for a client that
-  exceeds limits of its own (``clients``).
-- The store is read inside the replica's read completion and nowhere else, synchronously (RC-35). An agent's
-  own lists of services and checks are this node's state as it is, once it has what it has written.
-- A stream ends with its proper end, or the connection is cut: nobody takes half for the whole. It stops
-  when the client hangs up, and an endless one when the server closes.
-- Everything a client can make us hold is bounded, in count and bytes, and every bound has an answer
-  of its own (RC-67).
+- A write is proposed at most once per request, and only after the whole request has been received and
+  validated.
+- A write whose outcome is unknown is reported as such, never as failed (RC-58). Every error response has
+  an ``X-Kvnode-Error`` code that shows this (``kvnode.net.error_codes``).
+- Routes under ``/v1`` do not return 429 or 503, because Consul's clients then give up their locks. The
+  exceptions are Consul's own: health endpoints (``agent/health/service``, ``autopilot/health``) and
+  per-client limits (``server.rate_limit``).
+- The store is read only synchronously, inside the replica's read callback (RC-35). The agent's lists of
+  services and checks show this node's local state, including everything written through this node.
+- A stream either ends properly or its connection is aborted, so a truncated response never looks complete.
+  A stream stops when the client disconnects, and an endless one also on shutdown.
+- All memory that a client can make the node hold is limited by count and by size, and each limit has its
+  own error (RC-67).
 - ``X-Consul-Index`` is never 0 (RC-64).
-- Every answer names the node in ``X-Kvnode-Node``.
+- Every response names the node in ``X-Kvnode-Node``.
 
-What it does not do
--------------------
-It does not know who leads: the replica forwards. It keeps no state between requests apart from
-counters and what can be made again. What a token allows is said by ``kvnode.acl``; ``access`` asks that for
-every request. Without access rules tokens are accepted and ignored, as in Consul.
+Out of scope
+------------
+This package does not track the leader, because the replica forwards requests. Between requests it keeps
+only counters and caches. ``kvnode.auth`` authorizes each request. With ACLs disabled, tokens are
+accepted and ignored, as in Consul.
 """
 
 from kvnode.http.context import HttpContext, HttpSettings

@@ -1,4 +1,4 @@
-"""Bounds on everything that clients can pile up (RC-67): connections, requests, bodies, answers."""
+"""Admission control: limits on connections, requests, and buffered request and response bytes (RC-67)."""
 
 from __future__ import annotations
 
@@ -9,18 +9,19 @@ from typing import Final
 from kvnode.errors import Overloaded
 
 LARGE_ANSWER_BYTES: Final = 8 * 1024
-"""Answers up to this length are not counted: they are bounded by the number of requests."""
+"""Responses up to this size are not counted, because the limit on requests already bounds their total."""
 REFUSED_MAX = 1_024
-"""Connections above the bound that may be open at a time, to be told so; the next ones are cut."""
+"""Connections above the limit that stay open to receive an error. Any further ones are aborted."""
 LINGER_S = 2.0
-"""After refusing a request that is still being sent: how long its bytes are thrown away before the
-connection is cut. Closing at once would reset it, and the client might never see the answer."""
+"""How long to discard input after rejecting a request that is still being sent. Closing immediately
+would reset the connection, and the client might never see the response.
+"""
 SLOW_S = 1.0
-"""Under pressure, a client that has not taken its answer for so long makes room for the others."""
+"""Under memory pressure, a client that has not read its response for this long is disconnected."""
 
 
 class Gate:
-    """Counts what is in progress in both shells. Full means an answer at once, before any work."""
+    """Counts the work in progress in both servers, so that excess requests are rejected before any work."""
 
     __slots__ = (
         "_idle",
@@ -45,62 +46,62 @@ class Gate:
         self.connections_max = connections_max
         self.requests = 0
         self.parked = 0
-        """Blocking queries that wait for a change. They are bounded apart, by the watchers."""
+        """Blocking queries that wait for a change. The limit on watchers applies to them instead."""
         self.streams = 0
-        """Endless streams. They are bounded apart, by ``streams_max``."""
+        """Open endless streams. ``streams_max`` applies to them instead of ``requests_max``."""
         self.streams_max = streams_max
         self.requests_max = requests_max
         self.body_bytes = 0
-        """Bytes of bodies received for requests that are not answered yet."""
+        """Received body bytes of the requests in progress."""
         self.answer_bytes = 0
-        """Bytes of large answers that their clients have not taken yet."""
+        """Bytes of large responses that clients have not read yet."""
         self.bytes_max = bytes_max
-        """For bodies, and as much again for answers."""
+        """The limit for request bodies, and separately for responses."""
         self.rejected = 0
-        """How often something was refused, for the metrics."""
+        """The number of rejections, for the metrics."""
         self._idle: asyncio.Event | None = None
         self._slow: dict[object, tuple[float, Callable[[], None]]] = {}
 
     def enter(self) -> None:
-        """Count a request that starts."""
+        """Count the start of a request."""
         self.requests += 1
 
     def leave(self) -> None:
-        """Count a request that was answered, or whose client is gone."""
+        """Count the end of a request, because it was answered or its client disconnected."""
         self.requests -= 1
-        assert self.requests >= 0, "left more often than entered"
+        assert self.requests >= 0, "leave() without a matching enter()"
         if self._idle is not None and not self.requests:
             self._idle.set()
 
     def park(self) -> None:
-        """A request in progress begins to wait: it takes no place among the others meanwhile."""
+        """Count a request as a waiting blocking query, which does not count toward ``requests_max``."""
         self.leave()
         self.parked += 1
 
     def unpark(self) -> None:
-        """A parked request goes on."""
+        """Count a blocking query as a request in progress again."""
         self.parked -= 1
         self.enter()
 
     def stream_refusal(self) -> Overloaded | None:
-        """Return why no further endless stream may start, or None."""
+        """Return an error if no further endless stream may start, otherwise None."""
         if self.streams >= self.streams_max:
             self.rejected += 1
             return Overloaded(f"{self.streams_max} streams are open")
         return None
 
     def flow(self) -> None:
-        """A request in progress becomes an endless stream: it takes no place among the others."""
+        """Count a request as an endless stream, which does not count toward ``requests_max``."""
         self.leave()
         self.streams += 1
 
     def unflow(self) -> None:
-        """The stream is at its end."""
+        """Count an endless stream that has ended as a request in progress again."""
         self.streams -= 1
         self.enter()
 
     async def wait_idle(self, timeout_s: float) -> bool:
-        """Wait until no request is in progress; False when ``timeout_s`` passed first."""
+        """Wait until no request is in progress. Return False on timeout."""
         if not self.requests:
             return True
         self._idle = asyncio.Event()
@@ -112,7 +113,7 @@ class Gate:
         return True
 
     def refusal(self) -> Overloaded | None:
-        """Return why no further request may start, or None."""
+        """Return an error if no further request may start, otherwise None."""
         if self.requests >= self.requests_max:
             self.rejected += 1
             return Overloaded(f"{self.requests_max} requests are in progress")
@@ -122,26 +123,26 @@ class Gate:
         return None
 
     def answer_refusal(self, size: int) -> Overloaded | None:
-        """Return why a read's answer of ``size`` bytes may not be kept, or None and count it.
+        """Reserve ``size`` bytes for a response and return None, or return an error if they do not fit.
 
-        Whoever counted it gives it back: ``answer_bytes -= size``.
+        The caller releases the reservation with ``answer_bytes -= size``.
         """
         if self.answer_bytes + size > self.bytes_max and self.answer_bytes:
             self.rejected += 1
-            return Overloaded(f"{self.answer_bytes} bytes of answers wait to be taken")
+            return Overloaded(f"{self.answer_bytes} bytes of responses are waiting to be read")
         self.answer_bytes += size
         return None
 
     def mark_slow(self, client: object, since: float, cut: Callable[[], None]) -> None:
-        """Note that a client has stopped taking its answer; ``cut`` ends its connection."""
+        """Record that a client has stopped reading its response. ``cut`` aborts its connection."""
         self._slow.setdefault(client, (since, cut))
 
     def mark_quick(self, client: object) -> None:
-        """Note that a client takes its answer again, or is gone."""
+        """Record that a client has resumed reading or has disconnected."""
         self._slow.pop(client, None)
 
     def relieve(self, now: float) -> None:
-        """Cut the slowest clients, when their answers leave no room for those of others."""
+        """Disconnect the slowest clients while unread responses use more than half of the limit."""
         while self._slow and 2 * self.answer_bytes > self.bytes_max:
             client, (since, cut) = next(iter(self._slow.items()))
             if now - since < SLOW_S:
@@ -151,11 +152,11 @@ class Gate:
 
     @property
     def is_crowded(self) -> bool:
-        """Whether a connection that is already counted is not even worth an answer any more."""
+        """Whether so many connections are open that a new one is aborted without a response."""
         return self.connections > self.connections_max + min(self.connections_max, REFUSED_MAX)
 
     def connection_refusal(self) -> Overloaded | None:
-        """Return why a connection that is already counted may not be served, or None."""
+        """Return an error if the connection that was just counted exceeds the limit, otherwise None."""
         if self.connections > self.connections_max:
             self.rejected += 1
             return Overloaded(f"{self.connections_max} connections are open")

@@ -1,4 +1,4 @@
-"""Bodies that are not one piece in memory: answers in chunks, and requests in files."""
+"""Bodies that are not held in memory as a whole: chunked responses, and uploads spooled to a file."""
 
 from __future__ import annotations
 
@@ -14,39 +14,40 @@ from kvnode.http.context import HttpSettings
 EVENT_STREAM_HEAD = (
     b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\nX-Accel-Buffering: no\r\n"
 )
-"""Of server-sent events; the last line asks nginx not to hold them back."""
+"""The headers for server-sent events. The last one disables response buffering in nginx."""
 
 
 class Stream(NamedTuple):
-    """An answer in chunks. What can be refused is refused before: its status is sent at once."""
+    """A chunked response. The status is sent immediately, so validate the request before returning one."""
 
     status: int
     head: bytes
-    """As ``Response.head``."""
+    """Encoded header lines, as in ``Response.head``."""
     chunks: AsyncGenerator[bytes, None]
-    """Each at most 256 KiB, so that a client that does not read costs no more than that."""
+    """Each chunk is at most 256 KiB, which limits the memory held for a client that does not read."""
     endless: bool = False
-    """It ends when the client hangs up or the server closes. It takes no place among the requests in
-    progress, but one of ``streams_max`` others."""
+    """An endless stream ends only on disconnect or shutdown. It counts toward ``streams_max`` instead
+    of ``requests_max``.
+    """
 
 
 class Upload(NamedTuple):
-    """A request's body in a file, which stands at its beginning and is closed after the request."""
+    """A request body in a temporary file, which is positioned at its start and closed after the request."""
 
     file: IO[bytes]
     size: int
-    """Bytes."""
+    """The size in bytes."""
 
 
 def open_spool(directory: str) -> IO[bytes]:
-    """Open a temporary file without a name. Blocks."""
+    """Open an anonymous temporary file. This call blocks."""
     if directory:
         os.makedirs(directory, exist_ok=True)
     return tempfile.TemporaryFile(dir=directory or None)
 
 
 async def close_spool(file: IO[bytes]) -> None:
-    """Close it in a thread: the system takes half a second to free a gigabyte."""
+    """Close a spool file in a thread, because freeing a gigabyte takes the kernel half a second."""
     await asyncio.shield(asyncio.to_thread(file.close))
 
 
@@ -61,6 +62,6 @@ def leave_room(settings: HttpSettings, size: int, what: str) -> None:
         free = volume.f_bavail * volume.f_frsize
         if free - size < settings.spool_reserve_bytes:
             raise DiskNearlyFull(
-                f"there is no room for the {what}: it needs at least {-(-size >> 20)} MiB, "
+                f"not enough free space for the {what}: it needs at least {-(-size >> 20)} MiB, "
                 f"{free >> 20} MiB are free, and {settings.spool_reserve_bytes >> 20} MiB must stay free"
             )

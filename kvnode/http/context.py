@@ -1,4 +1,4 @@
-"""What the HTTP server gets from the agent: a replica, the settings, and a few hooks."""
+"""The dependencies that the agent passes to the HTTP server: the replica, the settings and a few hooks."""
 
 from __future__ import annotations
 
@@ -20,103 +20,106 @@ CONSUL_VERSION: Final = "1.22.0"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpSettings(Config):
-    """The operator's settings, and bounds that only tests change.
+    """The node's settings, plus internal limits that only tests change.
 
-    Every bound has an answer of its own when it is reached (RC-67).
+    Each limit has its own error response (RC-67).
     """
 
     header_bytes_max: int = 32 * 1024
-    """Header lines of a request, together. With more it is 431."""
+    """The total size of a request's header lines. A larger request gets 431."""
     handshakes_max: int = 256
-    """Connections whose TLS handshake is under way; the oldest gives way."""
+    """Concurrent TLS handshakes. Above this limit the oldest one is aborted."""
     requests_max: int = 8_192
     """Requests in progress on all connections."""
     pending_bytes_max: int = 64 * 1024 * 1024
-    """Bodies of requests in progress, received so far."""
+    """The total received body bytes of all requests in progress."""
     feed_heartbeat_s: float = 15.0
-    """A change feed that has nothing to tell says that it is there."""
+    """The heartbeat interval of an idle change feed."""
     feed_initial_s: float = 120.0
-    """For how long a feed may take to hand over the state that it begins with."""
+    """The time limit for a change feed to send its initial state."""
     feed_initials_max: int = 8
-    """Feeds at a time that do; further ones wait."""
+    """Change feeds that send their initial state concurrently. Further ones wait."""
     uploads_max: int = 2
-    """Bodies that go to a file, at a time (``upload_bytes_max``)."""
+    """Concurrent uploads that are spooled to a file (see ``upload_bytes_max``)."""
     spool_dir: str = ""
-    """Where large bodies wait in files; empty: where the system keeps temporary files."""
+    """The directory for spooled bodies. Empty means the system's temporary directory."""
     spool_reserve_bytes: int = 0
-    """What spooling must leave free on the volume of ``spool_dir``."""
+    """The free space that spooling must leave on the volume of ``spool_dir``."""
     pipeline_max: int = 16
-    """Reads in progress on one connection; more wait in the socket."""
+    """Pipelined reads in progress on one connection. Further ones wait in the socket."""
     list_turn_s: float = budget_table.HTTP_S
-    """For how long a list may hold up everything else before it lets others run."""
+    """The time budget per event-loop iteration for building lists."""
     long_lists_max: int = 2
-    """Long lists being built at a time; further ones wait."""
+    """Long lists that are built concurrently. Further ones wait."""
     idle_timeout_s: float = 120.0
-    """Longer than the 90 s after which Go clients drop an idle connection, so that they do first."""
+    """Longer than the 90 s idle timeout of Go clients, so that the client closes the connection first."""
     receive_timeout_s: float = 30.0
-    """From a request's first byte to its last."""
+    """The time limit from the first byte of a request to its last."""
     write_timeout_s: float = 60.0
-    """For how long a client may refuse to take its answer."""
+    """How long a client may go without reading its response."""
     ready_leader_grace_s: float = 15.0
-    """For how long a node without a leader stays ready: an election must not empty the Service."""
+    """How long a node stays ready without a leader, so that an election does not empty the Service."""
     pods_timeout_s: float = 3.0
-    """For finding and asking all pods."""
+    """The time limit for discovering the pods."""
     fast_path: bool = True
-    """Serve the KV routes without aiohttp. Off: the same answers, more slowly."""
+    """Whether to serve the KV routes without aiohttp. This affects only speed."""
 
     @property
     def node_header(self) -> str:
-        """The name as a header can hold it: version 0.1.0 founded nodes whose names end in a line end."""
+        """The node name as a valid header value. Version 0.1.0 allowed names with a trailing newline."""
         return " ".join(self.node_name.split())
 
     @property
     def clients_verified(self) -> bool:
-        """Only the health routes are served without a client certificate; TLS has verified the rest."""
+        """Whether all routes except the health routes require a verified client certificate."""
         return self.tls_verify_clients and self.tls_http
 
     @property
     def denies(self) -> bool:
-        """Whether access rules are on, and deny what they do not name."""
+        """Whether ACLs are enabled with the default policy ``deny``."""
         return self.acl_enabled and self.acl_default_policy == "deny"
 
     @property
     def limits_clients(self) -> bool:
-        """Whether single clients have limits."""
+        """Whether any per-client limit is enabled."""
         return self.client_connections_max > 0 or self.client_requests_mode != "disabled"
 
     @property
     def session_ttl_min_ns(self) -> int:
-        """``session_ttl_min_s`` as Consul's API counts."""
+        """``session_ttl_min_s`` in nanoseconds, the unit of Consul's API."""
         return round(self.session_ttl_min_s * 10**9)
 
 
 async def no_addresses() -> list[str]:
-    """Find no pods: the default of ``HttpContext.pod_addresses``."""
+    """Return no addresses. This is the default of ``HttpContext.pod_addresses``."""
     return []
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpContext:
-    """Everything that the routes reach for."""
+    """The dependencies of the route handlers."""
 
     replica: ReplicaFacade
     settings: HttpSettings
     pod_addresses: Callable[[], Awaitable[list[str]]] = no_addresses
-    """Asks discovery for ``host:port`` of every pod's peer port. May fail or hang; it is bounded."""
+    """Discovers the peer address (``host:port``) of every pod. It may fail or hang, so callers use a
+    timeout.
+    """
     notes: Callable[[], dict[str, str]] = dict
-    """What is not well around the node, by a word each: shown by readiness, which it does not fail."""
+    """Returns warnings by name. The readiness probe shows them but does not fail because of them."""
     reload: Callable[[], Awaitable[None]] | None = None
-    """``PUT /v1/agent/reload``; None: the route answers that it cannot."""
+    """Implements ``PUT /v1/agent/reload``. If None, the route returns an error."""
     follow_log: Callable[[str, bool], AsyncGenerator[bytes, None]] | None = None
-    """The log from now on: from this level (``trace`` … ``error``), as JSON or not; one line per chunk. None:
-    the route answers that it cannot."""
+    """Streams new log lines, one per chunk, given the lowest level (``trace`` … ``error``) and whether
+    to use JSON. If None, the monitor route returns an error.
+    """
     leave: Callable[[], Awaitable[None]] | None = None
-    """``PUT /v1/agent/leave``; starts to leave and returns."""
+    """Implements ``PUT /v1/agent/leave``. It returns as soon as the node has begun to leave."""
     tls: Callable[[], ssl.SSLContext] | None = None
-    """Gives the context for the next connection; None: plain HTTP."""
+    """Returns the TLS context for the next connection. None means plain HTTP."""
     tls_refused: Callable[[Refusal], None] = lambda _: None
-    """Told of connections that failed the handshake."""
+    """Called for each connection whose TLS handshake failed."""
     changed_at: Callable[[int], float | None] = lambda _: None
-    """Returns about when an index was committed, in seconds since 1970; None: it is not known."""
+    """Returns the approximate Unix time at which an index was committed, or None if it is unknown."""
     collectors: tuple[Collector, ...] = field(default=())
-    """Further metrics of the process, read at each scrape."""
+    """Additional metric collectors, which are read on each scrape."""

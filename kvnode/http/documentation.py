@@ -1,6 +1,7 @@
-"""Writes the routes down: ``docs/reference/routes.md``.
+"""Generates ``docs/reference/routes.md`` from the route declarations.
 
-``python -m kvnode.http.documentation`` prints the page; a test fails while the stored one differs.
+``python -m kvnode.http.documentation`` prints the page. A test fails if the committed page is out of
+date.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from kvnode.net.error_codes import DESCRIPTIONS, ERROR_HEADER
 _INTRODUCTION = """\
 # Routes
 
-*Written by `python -m kvnode.http.documentation > docs/reference/routes.md` from what the routes declare;
-a test fails while the two differ.*
+*Generated from the route declarations by `python -m kvnode.http.documentation > docs/reference/routes.md`.
+A test fails if this page is out of date.*
 
-What they are for, and what they answer, is in [api.md](api.md). `GET /openapi.json` says the same as this
-page to programs, with the form of bodies and answers.
+The [HTTP API reference](api.md) explains the routes and their responses. `GET /openapi.json` returns this
+list as an OpenAPI document, with the schemas of request and response bodies.
 """
 
 _ERROR_CODES = f"""
@@ -43,7 +44,7 @@ example), like `outcome_unknown`.
 
 
 def document() -> dict[str, Any]:
-    """Return what a node answers at ``/openapi.json``."""
+    """Return the OpenAPI document that a node serves at ``/openapi.json``."""
     nothing = cast("Any", None)  # no handler is called
     context = HttpContext(replica=nothing, settings=HttpSettings(node_name=""))
     return openapi.describe(build_routes(context, Shared(), CollectorRegistry()))
@@ -53,7 +54,7 @@ def lines() -> Iterator[str]:
     """Return the page's lines."""
     yield from _INTRODUCTION.splitlines()
     meanings: dict[tuple[str, str], list[str]] = {}
-    yield from ("", "| Request | What it does | Parameters |", "|---|---|---|")
+    yield from ("", "| Request | Description | Parameters |", "|---|---|---|")
     for path, operations in document()["paths"].items():
         shown = path.replace("{", "<").replace("}", ">")
         for method, operation in operations.items():
@@ -66,7 +67,7 @@ def lines() -> Iterator[str]:
                 known = meanings.setdefault((parameter["name"], parameter["description"]), [])
                 known.append(request)
             yield f"| {request} | {operation['summary']} | {', '.join(names)} |"
-    yield from ("", "## Parameters", "", "| Parameter | Meaning | Where |", "|---|---|---|")
+    yield from ("", "## Parameters", "", "| Parameter | Description | Used by |", "|---|---|---|")
     for (name, description), requests in sorted(meanings.items()):
         where = ", ".join(requests) if len(requests) < 5 else f"{len(requests)} routes"
         yield f"| `{name}` | {description} | {where} |"

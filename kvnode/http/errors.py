@@ -1,9 +1,10 @@
-"""From an error to an answer, in one place.
+"""Translates errors into HTTP responses.
 
-Under ``/v1`` the answers are Consul's: its clients match on status 500 and on the texts, and a 429 or
-503 makes them drop their locks (``docs/migrating/consul.md`` says who looks for what). On our own routes the
-status says what to do: 400 change the request, 429 and 503 try again, 504 *find out first*, since the write
-may have taken effect (RC-58).
+Under ``/v1`` the responses are Consul's. Its clients match on status 500 and on the messages, and a 429
+or 503 makes them give up their locks (see ``docs/migrating/consul.md``). On kvnode's own routes the
+status tells the client what to do: 400 means correct the request, 429 and 503 mean retry, and 504 means
+check first, because the write may have taken effect (RC-58). The ``X-Kvnode-Error`` code is the same on
+both.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _UNKNOWN = (
     "read the key before trying again"
 )
 _SETTINGS = {"kv_max_value_size": "value_bytes_max", "txn_max_req_len": "txn_bytes_max"}
-"""Our names of Consul's settings."""
+"""Maps Consul's setting names to kvnode's."""
 _NOTHING_STORED = "nothing was stored, try again"
 INTERNAL = "internal error"
 _REFUSED_CODES: dict[int, ErrorCode] = {
@@ -41,19 +42,19 @@ _REFUSED_CODES: dict[int, ErrorCode] = {
 
 
 def refuse(error: BaseException, *, v1: bool, write: bool) -> Response:
-    """Answer an error.
+    """Build the response for an error.
 
     Args:
-        error: What the replica, the store or a route raised.
+        error: The exception that the replica, the store or a handler raised.
         v1: Whether the route is one of Consul's.
-        write: Whether the request could have changed something: only then can its outcome be
-            unknown.
+        write: Whether the request could change data. Only then can its outcome be unknown.
     """
     if isinstance(error, Refusal):
         head = error_head(error.code)
         if v1:
             return text(error.status, str(error), head=head)
-        # Our own routes have no use for Consul's 500, nor for its line ends.
+        # kvnode's own routes use neither Consul's status 500 for invalid input nor its trailing
+        # newlines.
         status = 400 if error.status >= 500 else error.status
         return own_text(status, str(error).rstrip("\n"), head=head)
     tell = text if v1 else own_text
@@ -65,8 +66,8 @@ def refuse(error: BaseException, *, v1: bool, write: bool) -> Response:
         failed = [{"OpIndex": position, "What": message} for position in error.positions]
         return json_answer({"Results": None, "Errors": failed}, status=409, head=head)
     if v1 and status not in {400, 403, 410, 413}:
-        # Consul knows few codes; everything that is not the client's mistake is 500. Its clients send again
-        # what gave a 500.
+        # Consul responds with 500 to everything that is not the client's mistake, and its clients retry
+        # on that status.
         status = 400 if isinstance(error, errors.LevelTooLow) else 500
     return tell(status, message, head=head + RETRY_AFTER if again else head)
 
@@ -101,7 +102,7 @@ def error_code(error: BaseException, *, write: bool) -> ErrorCode:
 
 
 def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
-    """Return our own routes' status, the text, and whether trying again may help."""
+    """Return the status for kvnode's own routes, the message, and whether a retry may succeed."""
     unknown = write and isinstance(error, errors.NotNow) and error.took_effect == "unknown"
     match error:
         case errors.ValueTooLarge():
@@ -121,7 +122,7 @@ def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
         case StaleAcls():
             return 503, str(error), True
         case errors.NoLeader() if str(error) == errors.STOPPING:
-            return 503, "No cluster leader: a node that is stopping was asked", True
+            return 503, "No cluster leader: the node is shutting down", True
         case errors.NoLeader() | errors.NotLeader():
             return 503, "No cluster leader", True
         case errors.Overloaded():
@@ -157,15 +158,17 @@ def _cause(error: errors.NotNow) -> str:
 
 
 def admit(response: Response, gate: Gate, *, v1: bool) -> Response:
-    """Count a large answer until it was sent, or refuse to keep it. Only reads have such answers."""
+    """Count a large response against the buffer limit, or replace it by an overload error.
+
+    Only reads have large responses, so the error never concerns a write.
+    """
     refusal = gate.answer_refusal(len(response.body))
     return response if refusal is None else refuse(refusal, v1=v1, write=False)
 
 
 def too_large(length: int | None, limit: int, setting: str) -> Refusal:
-    """Refuse a body above the limit, naming it as Consul does.
-
-    ``length`` None: it was not announced.
+    """Return Consul's error for a body above ``limit``. ``length`` is None if the client did not
+    declare it.
     """
     announced = "" if length is None else f"({length} bytes)"
     return Refusal(
@@ -177,12 +180,12 @@ def too_large(length: int | None, limit: int, setting: str) -> Refusal:
 
 
 def key_too_long(length: int, settings: HttpSettings) -> str:
-    """Say what is wrong with a key above the bound."""
+    """Return the error message for a key that exceeds ``key_bytes_max``."""
     return f"Key is too long ({length} > {settings.key_bytes_max} bytes). The setting is key_bytes_max."
 
 
 def refuse_write(refusal: Refused, command: Command, *, v1: bool) -> Response:
-    """Answer a write that the state of the data refused."""
+    """Build the response for a write that the store rejected because of its current state."""
     status, message = _describe_refused(refusal, command)
     code = _REFUSED_CODES.get(refusal.reason) or default_code(status)
     return (text if v1 else own_text)(status, message, head=error_head(code))
@@ -192,23 +195,23 @@ def _describe_refused(refusal: Refused, command: Command) -> tuple[int, str]:
     key = quote(refusal.key.decode("utf-8", "replace"))
     match refusal.reason:
         case RefusalReason.NOT_A_NUMBER:
-            return 409, "not changed: the key's value is not a decimal number of 64 bits"
+            return 409, "not changed: the key's value is not a 64-bit decimal integer"
         case RefusalReason.OVERFLOW:
-            return 409, "not changed: the number would leave the range of -2^63 to 2^63-1"
+            return 409, "not changed: the result would be outside the range -2^63 to 2^63-1"
         case RefusalReason.NO_SOURCE:
-            return 404, "nothing was changed: there is no such source"
+            return 404, "nothing was changed: the source does not exist"
         case RefusalReason.TARGET_EXISTS:
             return 409, f"nothing was changed: the key {key} exists; ?overwrite replaces it"
         case RefusalReason.SOURCE_LOCKED:
-            return 409, f"nothing was changed: a session holds the key {key}, so it is not moved"
+            return 409, f"nothing was changed: a session holds the key {key}, so it cannot be moved"
         case RefusalReason.TOO_MUCH:
-            assert isinstance(command, KvCopy), "nothing else has these bounds"
+            assert isinstance(command, KvCopy), "only a copy has these limits"
             return 413, (
                 f"nothing was changed: the source has more than {command.keys_max} keys (setting "
                 f"copy_keys_max) or {command.bytes_max} bytes (setting copy_bytes_max)"
             )
         case RefusalReason.KEY_LENGTH:
-            assert isinstance(command, KvCopy), "nothing else has this bound"
+            assert isinstance(command, KvCopy), "only a copy has this limit"
             return 400, (
                 f"nothing was changed: the copy of the key {key} would be empty or longer than "
                 f"{command.key_bytes_max} bytes (setting key_bytes_max)"
@@ -222,6 +225,6 @@ def _describe_refused(refusal: Refused, command: Command) -> tuple[int, str]:
             )
         case _:
             return 409, (
-                f"this write was executed before, at index {refusal.number}; its answer was too large "
-                "to be kept"
+                f"this write was executed before, at index {refusal.number}; its result was too large "
+                "to retain"
             )

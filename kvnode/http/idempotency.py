@@ -1,8 +1,8 @@
-"""``Idempotency-Key``: a write that may be sent again, whatever became of its answer (RC-58).
+"""The ``Idempotency-Key`` header, which makes a write safe to retry after a lost response (RC-58).
 
-The key travels into the log with a hash of the request, and the first result is kept there
-(``store.commands.idempotency``); whoever sends the same request with the same key gets that result, from
-any node, also after a change of leader or a restart. Another request with the same key is refused with 422.
+The key is replicated together with a hash of the request, and the store retains the first result
+(``kvnode.store.commands.idempotency``). A retry with the same key gets that result from any node, even
+after a leader change or a restart. A different request with the same key is rejected with 422.
 """
 
 from __future__ import annotations
@@ -23,22 +23,23 @@ from kvnode.store.commands.idempotency import (
 
 HEADER: Final = "Idempotency-Key"
 RESULT_BYTES_MAX: Final = 16 * 1024
-"""A larger result of a write, as of a transaction that reads much, is not kept."""
+"""A larger result, such as that of a transaction that reads many keys, is not retained."""
 
 
 Stamp = Callable[["Command"], "Command"]
-"""Wraps a command, so that it is executed once."""
+"""Wraps a command so that it is executed at most once."""
 
 
 def make(
     key: str, method: str, path: bytes, raw_query: bytes, body: bytes, settings: HttpSettings
 ) -> Stamp:
-    """Return the stamp of a request with a key.
+    """Return the ``Stamp`` for a request with an idempotency key.
 
-    The path is decoded; POST is PUT. Two requests are the same if path, query and body are.
+    Two requests are the same if their method, decoded path, query and body are equal. POST counts as
+    PUT.
 
     Raises:
-        Refusal: It is no such key.
+        Refusal: The key is empty, too long, or not printable ASCII.
     """
     given = key.strip(" \t")
     if (
@@ -46,7 +47,7 @@ def make(
         or len(given) > IDEMPOTENCY_KEY_BYTES_MAX
         or not (given.isascii() and given.isprintable())
     ):
-        message = f"Invalid {HEADER}: 1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters"
+        message = f"Invalid {HEADER}: expected 1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters"
         raise Refusal(400, message)
     verb = b"PUT" if method == "POST" else method.encode()
     whole = blake2b(digest_size=FINGERPRINT_BYTES)

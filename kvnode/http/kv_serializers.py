@@ -1,6 +1,6 @@
-"""Stored keys, their revisions, and sessions as JSON.
+"""Encodes KV entries, their revisions, and sessions as JSON.
 
-A key's is built by hand: this is the hottest text of the node.
+Entries are formatted by hand, because this is the node's hottest serialization path.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvnode.store.encoding.records import DELETE, Cause, KVPair, Session
 
 
 def entry_json(pair: KVPair) -> bytes:
-    """Encode one entry; the order of the members is part of the contract."""
+    """Encode one entry. The field order is part of the API."""
     key, value, flags, create_index, modify_index, lock_index, session = pair
     encoded = b'"%b"' % b2a_base64(value, newline=False) if value else b"null"
     holder = b'"Session":"%b",' % session.encode() if session else b""
@@ -26,9 +26,9 @@ def entry_json(pair: KVPair) -> bytes:
 
 
 def timed_entry_json(pair: KVPair, ttl: tuple[int, int] | None) -> bytes:
-    """Encode one entry for who asked for its time to live: two more members, if it has one.
+    """Encode one entry for ``?ttl``, with the fields ``TTL`` and ``TTLIndex`` if it has a TTL.
 
-    ``ttl``: the index at which its time began, and nanoseconds.
+    ``ttl`` holds the index at which the TTL started and its length in nanoseconds.
     """
     entry = entry_json(pair)
     if ttl is None:
@@ -38,7 +38,7 @@ def timed_entry_json(pair: KVPair, ttl: tuple[int, int] | None) -> bytes:
 
 
 def session_json(session: Session) -> bytes:
-    """Encode one session; the order of the members is part of the contract."""
+    """Encode one session. The field order is part of the API."""
     services = [{"ID": name, "Namespace": space} for name, space in session.service_checks]
     return dump_json(
         {
@@ -62,19 +62,19 @@ _CAUSES: Final = {
 
 
 def cause_json(cause: int) -> bytes:
-    """Return what did it as a JSON string, such as ``"delete-tree"``; null: not known any more."""
+    """Encode the cause of a change, such as ``"delete-tree"``, or ``null`` if it is no longer known."""
     if not cause:
         return b"null"
     return b'"%b"' % _CAUSES.get(cause, b"other")
 
 
 def pair_json(pair: KVPair | None) -> bytes:
-    """Return an entry as a read would give it, or null."""
+    """Encode an entry, or ``null`` for None."""
     return b"null" if pair is None else entry_json(pair)
 
 
 def revisions_json(revisions: Revisions) -> bytes:
-    """Return revisions as a JSON array, the newest first."""
+    """Encode revisions as a JSON array, newest first."""
     return b"[%b]" % b",".join(
         b'{"Index":%d,"By":%b,"Entry":%b}' % (index, cause_json(cause), pair_json(pair))
         for index, cause, pair in revisions.found

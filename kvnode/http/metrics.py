@@ -1,7 +1,8 @@
-"""Metrics: counted for next to nothing on the hot path, put into words at scrape time.
+"""Prometheus metrics, which are counted cheaply per request and formatted at scrape time.
 
-A request costs one dictionary increment and one bisection. Prometheus' own counters take a lock and
-build label tuples per increment, several microseconds here, so its library only prints.
+The counters of ``prometheus_client`` take a lock and build a label tuple on each increment, which costs
+several microseconds. So ``request_counters`` does the counting, and the library only formats the
+output.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ CONTENT_TYPE = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
 def add_histogram(
     family: HistogramMetricFamily, label: str, bounds: Sequence[float], row: Sequence[float]
 ) -> None:
-    """Add a row as ``Recorder.durations`` has them to a family with one label."""
+    """Add a row in the format of ``Recorder.durations`` to a histogram family with one label."""
     total = 0.0
     buckets = []
     for bound, count in zip((*map(str, bounds), "+Inf"), row, strict=False):
@@ -48,17 +49,17 @@ def add_histogram(
 
 
 class HttpCollector(Collector):
-    """Reads the recorder and the gate at scrape time."""
+    """Collects the HTTP metrics from the request counters and admission control."""
 
     def __init__(self, recorder: Recorder, gate: Gate) -> None:
         self._recorder = recorder
         self._gate = gate
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the families."""
+        """Yield the HTTP metric families."""
         requests = CounterMetricFamily(
             "kvnode_http_requests",
-            "Answered requests.",
+            "Completed HTTP requests.",
             labels=("route", "method", "status"),
         )
         for (route, method, status), count in sorted(self._recorder.counts.items()):
@@ -66,7 +67,7 @@ class HttpCollector(Collector):
         yield requests
         durations = HistogramMetricFamily(
             "kvnode_http_request_duration_seconds",
-            "From the complete request to its answer.",
+            "Latency from receiving a request to having its response.",
             labels=("route",),
         )
         for route, row in sorted(self._recorder.durations.items()):
@@ -74,28 +75,28 @@ class HttpCollector(Collector):
         yield durations
         yield CounterMetricFamily(
             "kvnode_http_fast_path_requests",
-            "Answers given without aiohttp.",
+            "Requests served by the fast path, without aiohttp.",
             value=self._recorder.fast,
         )
         yield CounterMetricFamily(
             "kvnode_http_rejected",
-            "Requests and connections refused because a bound was reached.",
+            "Requests and connections rejected because the node was overloaded.",
             value=self._gate.rejected,
         )
         exceeded = CounterMetricFamily(
             "kvnode_http_client_limit_exceeded",
-            "Connections and requests beyond the limits of a client; refused, unless the mode is permissive.",
+            "Connections and requests over a per-client limit; rejected unless the mode is permissive.",
             labels=("limit",),
         )
         for limit, count in self._recorder.exceeded.items():
             exceeded.add_metric((limit,), count)
         yield exceeded
         for name, text, value in (
-            ("connections", "Open connections.", self._gate.connections),
+            ("connections", "Open HTTP connections.", self._gate.connections),
             ("requests_in_progress", "Requests in progress.", self._gate.requests),
-            ("blocking_queries", "Parked blocking queries.", self._gate.parked),
-            ("streams", "Endless streams, such as server-sent events.", self._gate.streams),
-            ("request_bytes_in_progress", "Received body bytes.", self._gate.body_bytes),
+            ("blocking_queries", "Blocking queries waiting for a change.", self._gate.parked),
+            ("streams", "Open change feeds and other endless streams.", self._gate.streams),
+            ("request_bytes_in_progress", "Buffered request body bytes.", self._gate.body_bytes),
         ):
             yield GaugeMetricFamily(f"kvnode_http_{name}", text, value=value)
 
@@ -103,39 +104,39 @@ class HttpCollector(Collector):
 def _gauges(status: Status, store: Store) -> Iterable[tuple[str, str, float]]:
     leader, meta = status.leader_id == status.node_id, store.meta
     return (
-        ("raft_term", "Current term.", status.term),
-        ("raft_commit_index", "Highest committed index known.", status.commit_index),
+        ("raft_term", "Current Raft term.", status.term),
+        ("raft_commit_index", "Highest index that this node knows to be committed.", status.commit_index),
         ("raft_applied_index", "Highest index applied to the store.", status.applied_index),
         ("raft_last_index", "Highest index in the log.", status.last_index),
         ("raft_first_index", "Lowest index in the log.", status.first_index),
-        ("raft_snapshot_index", "Log base: everything up to here is compacted.",
+        ("raft_snapshot_index", "Last compacted log index.",
          status.snapshot_index),
-        ("raft_is_leader", "1 on the leader.", float(leader)),
-        ("raft_has_leader", "1 while a leader is known.", float(status.leader_id is not None)),
-        ("raft_leader_lost_seconds", "For how long no leader has been known.",
+        ("raft_is_leader", "1 if this node is the leader, otherwise 0.", float(leader)),
+        ("raft_has_leader", "1 if a leader is known, otherwise 0.", float(status.leader_id is not None)),
+        ("raft_leader_lost_seconds", "Time without a known leader.",
          status.leader_lost_ms / 1000),
-        ("raft_last_contact_seconds", "Since the leader was last heard.",
+        ("raft_last_contact_seconds", "Time since the last contact with the leader.",
          status.last_contact_ms / 1000),
         ("raft_voters", "Voting members.", status.voters),
-        ("raft_members", "Members.", len(status.members)),
-        ("raft_peers_connected", "Other members this node is connected with.",
+        ("raft_members", "Cluster members, including non-voters.", len(status.members)),
+        ("raft_peers_connected", "Other members that this node is connected to.",
          sum(m.connected and m.node_id != status.node_id for m in status.members)),
-        ("feature_level", "What the cluster uses: as much as its oldest member understands.",
+        ("feature_level", "Active feature level of the cluster; every member supports it.",
          store.level()),
         ("store_keys", "Keys in the store.", store.count()),
         ("store_kv_index", "Index of the last change to any key.", store.kv_index()),
-        ("store_idempotency_keys", "Writes that are remembered by their idempotency key.",
+        ("store_idempotency_keys", "Idempotency keys retained with their results.",
          store.idempotency_key_count()),
-        ("history_changes", "Changes kept as history.", meta.history_rows),
-        ("history_bytes", "Bytes that they take.", meta.history_bytes),
-        ("history_oldest_index", "Index from which on they are kept.", store.history_floor()),
+        ("history_changes", "Changes retained in the key history.", meta.history_rows),
+        ("history_bytes", "Size of the key history.", meta.history_bytes),
+        ("history_oldest_index", "Oldest index that the key history covers.", store.history_floor()),
     )  # fmt: skip
 
 
 def _versions(status: Status) -> Metric:
     found = GaugeMetricFamily(
         "kvnode_member_feature_level",
-        "What a member understands, by the version of kvnode that it runs.",
+        "Highest feature level that a member's kvnode version supports.",
         labels=("member", "version"),
     )
     for member in status.members:
@@ -151,11 +152,11 @@ class ReplicaCollector(Collector):
         self._context = context
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the families."""
+        """Yield the Raft and store metric families."""
         status = self._context.replica.status()
         info = GaugeMetricFamily(
             "kvnode_info",
-            "Always 1; who this node is.",
+            "Always 1; the labels identify this node.",
             labels=("version", "node", "node_id", "cluster_id", "role", "state"),
         )
         info.add_metric(
@@ -175,13 +176,12 @@ class ReplicaCollector(Collector):
         yield _versions(status)
         lag = GaugeMetricFamily(
             "kvnode_raft_follower_lag",
-            "Entries that a member is behind the leader's log; known on the leader.",
+            "Log entries by which a member lags behind the leader. Reported by the leader.",
             labels=("member",),
         )
         stuck = GaugeMetricFamily(
             "kvnode_raft_follower_stuck_seconds",
-            "For how long a member has been behind without getting nearer; 0: it keeps up. Known on the "
-            "leader.",
+            "Time for which a lagging member has not been catching up, or 0. Reported by the leader.",
             labels=("member",),
         )
         if status.leader_id == status.node_id:
@@ -195,7 +195,7 @@ class ReplicaCollector(Collector):
 
 
 def build_registry(context: HttpContext, recorder: Recorder, gate: Gate) -> CollectorRegistry:
-    """Make a registry of its own: several nodes may live in one process in tests."""
+    """Build a separate registry for this node, because tests run several nodes in one process."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(HttpCollector(recorder, gate))
     registry.register(ReplicaCollector(context))
@@ -208,7 +208,7 @@ def build_registry(context: HttpContext, recorder: Recorder, gate: Gate) -> Coll
 
 
 def is_scraper(headers: Mapping[str, str]) -> bool:
-    """Whether a client names one of Prometheus' formats in ``Accept``, as Prometheus does."""
+    """Whether the ``Accept`` header names a Prometheus format, as Prometheus' own requests do."""
     for wanted in headers.get("Accept", "").lower().split(","):
         kind, *parameters = [part.strip() for part in wanted.split(";")]
         if kind == "application/openmetrics-text":
@@ -219,12 +219,12 @@ def is_scraper(headers: Mapping[str, str]) -> bool:
 
 
 def exposition(registry: CollectorRegistry) -> bytes:
-    """Return Prometheus' text format, version 0.0.4."""
+    """Return the metrics in Prometheus' text format, version 0.0.4."""
     return generate_latest(registry)
 
 
 def consul_document(registry: CollectorRegistry) -> dict[str, Any]:
-    """Return the same numbers in the form of ``/v1/agent/metrics``."""
+    """Return the metrics in the JSON format of Consul's ``/v1/agent/metrics``."""
     gauges: list[dict[str, Any]] = []
     counters: list[dict[str, Any]] = []
     summed: dict[str, tuple[str, dict[str, str], dict[str, float]]] = {}

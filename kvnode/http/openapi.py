@@ -1,4 +1,4 @@
-"""``/openapi.json``: what the routes declare, with the bodies and answers of the file of this name."""
+"""Serves ``/openapi.json``, which merges the route declarations with the schemas in ``openapi.json``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvnode.http.router import Route
 
 
 def describe(routes: Iterable[Route]) -> dict[str, Any]:
-    """Return the whole document."""
+    """Return the OpenAPI document for the routes."""
     file = resources.files("kvnode.http").joinpath("openapi.json")
     document: dict[str, Any] = json.loads(file.read_bytes())
     declared = {(route.path, route.method.lower()): route for route in routes}
@@ -29,7 +29,7 @@ def describe(routes: Iterable[Route]) -> dict[str, Any]:
 
 
 def summary_of(route: Route) -> str:
-    """Return a route's summary, without a full stop."""
+    """Return a route's summary without the final period."""
     return (
         route.summary
         or (getattr(route.handler, "func", route.handler).__doc__ or "").partition("\n")[0]
@@ -37,14 +37,14 @@ def summary_of(route: Route) -> str:
 
 
 def with_description(routes: tuple[Route, ...]) -> tuple[Route, ...]:
-    """Add the route that describes them all, itself included."""
+    """Return the routes plus the ``/openapi.json`` route, which also describes itself."""
 
-    @functools.cache  # made when it is first asked for: it takes longer than the rest of the table
+    @functools.cache  # built on first use, because it takes longer than the rest of the route table
     def response() -> Response:
         return Response(200, JSON_TYPE, dump_json(describe(added)))
 
     def answer(_request: object) -> Response:
-        """Read this description."""
+        """Read the OpenAPI description of this API."""
         return response()
 
     added = (*routes, Route("GET", "/openapi.json", answer, needs=anybody))

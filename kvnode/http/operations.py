@@ -1,9 +1,11 @@
-"""What a route asks for: a request goes in, a ``Read``, a ``Write`` or an ``Ask`` comes out.
+"""The input and output of a route handler: it takes a ``Request`` and returns a ``Read``, ``Write`` or
+``Ask``.
 
-These are plain values. ``runner.Runner`` does what they say, in the same way for every route: consistency,
-blocking, staleness, headers, errors, clients that hang up.
+These are plain values. ``runner.Runner`` executes them and handles consistency, blocking, staleness,
+headers, errors and disconnects in the same way for every route.
 
-What each get and put makes is no named tuple: compiled, one of those takes seven times as long to make.
+The classes that every get and put creates are not named tuples, which are seven times slower to create
+when compiled.
 """
 
 from __future__ import annotations
@@ -31,24 +33,24 @@ def _no_store() -> ReadableStore:
 
 
 class Request(NamedTuple):
-    """One request as the routes see it, read completely and bounded."""
+    """A request that has been received completely and is within the size limits."""
 
     method: str
     path: bytes
-    """Decoded and clean (see ``paths``)."""
+    """The decoded and normalized path (see ``paths``)."""
     query: bytes
-    """As received, without the question mark."""
+    """The query string as received, without the question mark."""
     headers: Mapping[str, str]
-    """Names match without regard to case."""
+    """Header names are case-insensitive."""
     body: bytes
     upload: Upload | None = None
-    """The body in a file, for routes that ask for it; ``body`` is empty then."""
+    """The body as a file, for routes that declare ``upload``. ``body`` is then empty."""
     rest: bytes = b""
-    """What follows the route's path, when that ends with a slash: a key, an id or a name."""
+    """The part of the path after a route's trailing slash: a key, an ID or a name."""
     secret: str = ""
-    """Of the token that it shows; empty: of none, or nobody asks for it."""
+    """The secret of the request's ACL token, or empty if it has none."""
     store: Callable[[], ReadableStore] = _no_store
-    """Gives the store as the sender may see it at that moment; for routes that read it by themselves."""
+    """Returns the store filtered by the caller's current ACLs, for handlers that read it directly."""
     address: str = ""
     """The client's IP address."""
     route: str = ""
@@ -61,12 +63,12 @@ class Request(NamedTuple):
 
     @property
     def name(self) -> str:
-        """``rest`` as text."""
+        """``rest`` as a string."""
         return self.rest.decode("utf-8", "replace")
 
     @property
     def options(self) -> Options:
-        """The parsed query."""
+        """The parsed query string."""
         return parse_options(self.query)
 
 
@@ -81,30 +83,33 @@ ChangedSince = Callable[[int, bytes], bool | None]
 
 
 class Watch(NamedTuple):
-    """What a blocking read waits for."""
+    """The condition that a blocking query waits for."""
 
     watches: Callable[[ReplicaFacade], Watches]
     """``KEYS``, ``SESSIONS``, ``REGISTRY`` or ``EVENTS``."""
     key: bytes
     is_prefix: bool
     has_news: Callable[[ReadableStore, ChangedSince], bool | Listing]
-    """Whether there is something that the client does not know. Called when the store may be read. Where that
-    takes long to find out, a list: there is, if its index is above the client's."""
+    """Returns whether the data has changed since the client's index. It runs inside the replica's read
+    callback. If the check is expensive, it returns a ``Listing`` whose index is compared with the
+    client's.
+    """
     patient: bool = False
-    """Not every change of what it watches concerns this read: whoever is woken looks again, and waits on
-    if there is nothing new."""
+    """True if some wake-ups are irrelevant to this read. The query then calls ``has_news`` after each
+    one and keeps waiting if nothing has changed.
+    """
 
 
 @final
 class Found:
-    """What a read has found; the runner adds the headers that all reads have."""
+    """The result of a read. The runner adds the headers that all reads share."""
 
     __slots__ = ("body", "head", "index", "status")
 
     def __init__(
         self, index: int, body: bytes = b"", head: bytes = JSON_TYPE, status: int = 200
     ) -> None:
-        """``index`` is for ``X-Consul-Index``, which is never 0; ``head`` has further header lines."""
+        """``index`` becomes ``X-Consul-Index``, and ``head`` holds additional header lines."""
         self.index: Final = index
         self.body: Final = body
         self.head: Final = head
@@ -116,17 +121,17 @@ def _as_listed(listed: Listed) -> Found:
 
 
 class Listing(NamedTuple):
-    """What a read has found may be long, and is to be built a little at a time."""
+    """The result of a read that may be large and is therefore built in steps."""
 
     wanted: Question
     answer: Callable[[Listed], Found | Response] = _as_listed
     store: ReadableStore | None = None
-    """Where to read; None: what the sender may see."""
+    """The store to read. None means the store filtered by the caller's ACLs."""
 
 
 @final
 class Read:
-    """Look at the store, once it may be read."""
+    """An operation that reads the store at the requested consistency."""
 
     __slots__ = ("answer", "options", "v1", "watch")
 
@@ -139,14 +144,14 @@ class Read:
         watch: Watch | None = None,
         v1: bool = True,
     ) -> None:
-        """Say how.
+        """Create a read.
 
         Args:
-            options: Say how new the answer has to be, and how long to wait for news.
-            answer: Looks; the options are those that were fulfilled. A ``Response`` is sent as it is; a
-                further operation is run, and its answer is sent.
-            watch: Wait for this first; None: answer at once.
-            v1: Whether the route is one of Consul's: its errors are, and it has the headers of its reads.
+            options: The consistency mode and the blocking parameters.
+            answer: Reads the store, given the options that were applied. If it returns a ``Response``,
+                that is sent unchanged. If it returns another operation, that is executed.
+            watch: The change to wait for first, or None for a read that does not block.
+            v1: Whether to use Consul's error format and read headers.
         """
         self.options: Final = options
         self.answer: Final = answer
@@ -154,13 +159,13 @@ class Read:
         self.v1: Final = v1
 
     def fresh(self) -> Read:
-        """Return the same for the leader's answer, at once."""
+        """Return this read with default consistency and without blocking."""
         return Read(self.options.fresh(), self.answer, None, self.v1)
 
 
 @final
 class Write:
-    """Replicate a command."""
+    """An operation that replicates a command."""
 
     __slots__ = ("anew", "answer", "command", "v1")
 
@@ -171,15 +176,15 @@ class Write:
         v1: bool = True,
         anew: Operation | None = None,
     ) -> None:
-        """Say which.
+        """Create a write.
 
         Args:
-            command: What to do.
-            answer: Not asked when the state of the data refused the command. It returns the steps of a
-                long answer, which are taken in later turns.
-            v1: Whether the route is one of Consul's.
-            anew: Of a change of the access rules: how to begin again when others have changed them
-                meanwhile. It has been judged by its route.
+            command: The command to replicate.
+            answer: Builds the response from the result, or returns steps that build a large one over
+                several event-loop iterations. It is not called if the store rejects the command.
+            v1: Whether to use Consul's error format.
+            anew: For an ACL change, the operation to retry if the ACLs changed concurrently. Such a
+                write has already been authorized by its route.
         """
         self.command: Final = command
         self.answer: Final = answer
@@ -188,12 +193,12 @@ class Write:
 
 
 class Ask(NamedTuple):
-    """Ask the replica something else."""
+    """An operation that calls another method of the replica, for example to renew a session."""
 
     ask: Callable[[ReplicaFacade, Done[Any]], None]
     answer: Callable[[Any], Response]
     writes: bool = False
-    """Whether an error may leave it unknown what has happened."""
+    """Whether the call can change state, so that an error may leave its outcome unknown."""
     v1: bool = True
 
 

@@ -1,6 +1,6 @@
-"""Parameters that routes declare: what a route takes, and what ``/openapi.json`` and the manual say of it.
+"""Parameter declarations, from which ``/openapi.json`` and the route reference are generated.
 
-Here are those that several routes share. A route's own stand in its module.
+This module has the parameters that several routes share. The others are in their route's module.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from typing import Any, Final, NamedTuple
 
 TEXT: Final = {"type": "string"}
 FLAG: Final = {"type": "boolean"}
-"""Its presence is enough."""
+"""A parameter that takes effect by its presence and needs no value."""
 INTEGER: Final = {"type": "integer"}
 NUMBER: Final = {"type": "integer", "minimum": 0}
 
 
 class Parameter(NamedTuple):
-    """One parameter of a query, or a header."""
+    """A query parameter or request header that a route accepts."""
 
     name: str
     description: str
@@ -24,7 +24,7 @@ class Parameter(NamedTuple):
     where: str = "query"
 
     def describe(self) -> dict[str, Any]:
-        """Return it as OpenAPI has it."""
+        """Return the OpenAPI parameter object."""
         described = {
             "name": self.name,
             "in": self.where,
@@ -35,35 +35,38 @@ class Parameter(NamedTuple):
         return described | ({"allowEmptyValue": True} if self.schema is FLAG else {})
 
 
-PRETTY: Final = Parameter("pretty", "Indent by four spaces.", FLAG)
-DC: Final = Parameter("dc", "Only the own datacenter exists.")
-"""The runner refuses any other."""
+PRETTY: Final = Parameter("pretty", "Indent the JSON response.", FLAG)
+DC: Final = Parameter("dc", "The datacenter. Only the node's own is accepted.")
+"""The runner rejects any other datacenter on routes that declare this."""
 CONSISTENT: Final = Parameter(
     "consistent",
-    "Confirm leadership with a quorum first. So does the default, unless `read_mode` is `lease`.",
+    "Confirm leadership with a quorum first. This is the default unless `read_mode` is `lease`.",
     FLAG,
 )
-STALE: Final = Parameter("stale", "Answer from this node's own state, whatever it is.", FLAG)
+STALE: Final = Parameter(
+    "stale", "Read this node's local state, which may be stale. Works without a leader.", FLAG
+)
 MAX_STALE: Final = Parameter(
-    "max_stale", "Allow an answer up to this old, as a duration such as 10s."
+    "max_stale",
+    "Allow a stale read if the last contact with the leader is within this duration, such as 10s.",
 )
 READING: Final = (CONSISTENT, STALE, MAX_STALE, PRETTY, DC)
-"""Of every read of data."""
+"""The parameters of every data read."""
 WAIT: Final = Parameter(
-    "wait", "How long to block, as a duration such as 30s; 5m when absent, at most 10m."
+    "wait", "Timeout of a blocking query, such as 30s. The default is 5m and the maximum is 10m."
 )
 BLOCKING: Final = (
-    Parameter("index", "Block until the read's index is above this."),
+    Parameter("index", "Blocking query: wait until X-Consul-Index exceeds this value."),
     WAIT,
     *READING,
 )
-"""Of a read that can wait for news."""
-FILTER: Final = Parameter("filter", "An expression that items must fulfil, as Consul's.")
+"""The parameters of a read that supports blocking queries."""
+FILTER: Final = Parameter("filter", "Return only items that match this Consul filter expression.")
 IDEMPOTENCY_KEY: Final = Parameter(
     "Idempotency-Key",
-    "A text that no other write uses. Sent again with it, the write is done once and answered as before; "
-    "422 for another request with the same key.",
+    "A unique string. A retry with the same key returns the first result and does not write again. "
+    "A different request with the same key gets 422.",
     {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~][ -~]*$"},
     "header",
 )
-"""The runner sees to it."""
+"""The runner implements this header for the routes that declare it."""

@@ -1,8 +1,8 @@
-"""From the request line to a clean path.
+"""Decodes and normalizes request paths as Consul does.
 
-Consul decodes the path first and then looks at it, so ``%2F`` separates and ``%2e%2e`` climbs. A path
-that is not clean is redirected: 301 where the method survives that (GET, HEAD), 307 elsewhere, since
-a 301 makes most clients drop the method and the body.
+Consul decodes a path before interpreting it, so ``%2F`` is a separator and ``%2e%2e`` is a parent
+segment. A path that is not normalized is redirected, with 301 for GET and HEAD. Other methods get 307,
+because most clients drop the method and the body after a 301.
 """
 
 from __future__ import annotations
@@ -15,19 +15,17 @@ from kvnode.http.messages import HTML_TYPE, TEXT_TYPE, Response
 
 _HEX = {f"{n:02x}".encode(): bytes([n]) for n in range(256)}
 _SAFE = "/$&+,:;=@!*'()"
-"""What Go leaves alone in a path besides letters, digits and ``-_.~``."""
+"""The characters that Go does not escape in a path, in addition to letters, digits and ``-_.~``."""
 
 BAD_ESCAPE = Response(400, TEXT_TYPE, b"Bad request: invalid URL escape")
 _REASON = b"X-Kvnode-Reason: %b\r\n"
-"""Where Consul answers nothing that people could read, the reason is in the head."""
-_UNPRINTABLE = (
-    b"the path has a character that cannot be printed, such as a no-break space or a line end"
-)
-_UNCLEAN = b"a path has no empty segments and none that are . or .."
+"""Carries the explanation where Consul's response body has none."""
+_UNPRINTABLE = b"the path contains a non-printable character, such as a no-break space or a newline"
+_UNCLEAN = b"a path must not contain empty, . or .. segments"
 
 
 def unquote(raw: bytes) -> bytes | None:
-    """Decode ``%XX``; None when an escape is malformed, as Go refuses those."""
+    """Decode ``%XX`` escapes. Return None if one is malformed, because Go rejects those."""
     pieces = raw.split(b"%")
     decoded = [pieces[0]]
     for piece in pieces[1:]:
@@ -39,12 +37,12 @@ def unquote(raw: bytes) -> bytes | None:
 
 
 def resolve(method: str, raw_path: bytes, raw_query: bytes) -> bytes | Response:
-    """Return the decoded path, or the answer that refuses or redirects it.
+    """Return the decoded path, or the response that rejects or redirects it.
 
     Args:
-        method: Decides between 301 and 307.
-        raw_path: As received, starting with a slash.
-        raw_query: As received; a redirect keeps it.
+        method: Selects between 301 and 307.
+        raw_path: The path as received, starting with a slash.
+        raw_query: The query string as received, which a redirect preserves.
     """
     path = raw_path
     if b"%" in raw_path:
@@ -52,18 +50,20 @@ def resolve(method: str, raw_path: bytes, raw_query: bytes) -> bytes | Response:
         if decoded is None:
             return BAD_ESCAPE
         path = decoded
-    # Go's strings hold any bytes; a byte that is no UTF-8 counts as printable there.
+    # Go's strings can hold any bytes, and an invalid UTF-8 byte counts as printable there.
     if not path.decode("utf-8", "replace").isprintable():
-        return _told(Response(400), _UNPRINTABLE, path)
+        return _with_reason(Response(400), _UNPRINTABLE, path)
     if b"//" in path or b"/." in path:
         clean = clean_path(path)
         if clean != path:
-            return _told(redirect(method, clean, raw_query), _UNCLEAN, path)
+            return _with_reason(redirect(method, clean, raw_query), _UNCLEAN, path)
     return path
 
 
-def _told(answer: Response, reason: bytes, path: bytes) -> Response:
-    """Add the reason: on our own route for keys as the body, elsewhere the body stays Consul's."""
+def _with_reason(answer: Response, reason: bytes, path: bytes) -> Response:
+    """Add the reason to a response: as the body under ``/kv/``, otherwise as a header next to Consul's
+    body.
+    """
     if not path.startswith(b"/kv/"):
         return Response(answer.status, answer.head + _REASON % reason, answer.body)
     lines = [line for line in answer.head.splitlines(keepends=True) if line not in HTML_TYPE]
@@ -71,11 +71,11 @@ def _told(answer: Response, reason: bytes, path: bytes) -> Response:
 
 
 def clean_path(path: bytes) -> bytes:
-    """Remove empty, ``.`` and ``..`` segments; a final slash stays (Go's ``ServeMux``)."""
+    """Remove empty, ``.`` and ``..`` segments but keep a trailing slash, as Go's ``ServeMux`` does."""
     clean = posixpath.normpath(path)
     if clean.startswith(b"//"):  # POSIX leaves exactly two leading slashes alone
         clean = clean[1:]
-    # Go keeps a final slash, but not one that only a dot segment made.
+    # Go keeps a trailing slash, but not one that results from a dot segment.
     return clean + b"/" if path.endswith(b"/") and clean != b"/" else clean
 
 
@@ -84,7 +84,7 @@ def redirect(method: str, path: bytes, raw_query: bytes = b"") -> Response:
     reads = method in {"GET", "HEAD"}
     target = quote_from_bytes(path, safe=_SAFE)
     if raw_query:
-        # What is no plain URL text (or could end the header line) is encoded once more.
+        # Escape characters that are invalid in a URL or could end the header line.
         target += "?" + quote_from_bytes(raw_query, safe="%/?:@!$&'()*+,;=")
     head = b"Location: %b\r\n" % target.encode("ascii")
     if not reads:

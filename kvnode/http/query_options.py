@@ -21,20 +21,20 @@ class Options(NamedTuple):
     """A parsed query string."""
 
     values: dict[str, list[str]]
-    """All pairs. Shared between requests: never change it."""
+    """All parameters. The dictionary is shared between requests and must not be modified."""
     consistency: Consistency
     effective: bytes
-    """What ``X-Consul-Effective-Consistency`` says: ``leader``, ``consistent`` or ``stale``."""
+    """The value of ``X-Consul-Effective-Consistency``: ``leader``, ``consistent`` or ``stale``."""
     max_stale_ms: float
-    """Stale answers may not be older than this; 0: any age will do."""
+    """The maximum staleness of a stale read; 0 means unlimited."""
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """Block until the read's index is above it; 0: answer at once."""
+    """The read blocks until its index exceeds this; 0 means that it does not block."""
     wait_s: float
     pretty: bool
     error: str = ""
-    """What is wrong with the options of a read; every other field is then a default."""
+    """The error message if the read options are invalid. The other options then have their defaults."""
     enterprise: str = ""
-    """What is wrong with an option that only Consul Enterprise has."""
+    """The error message if the query uses an option that only Consul Enterprise has."""
 
     def first(self, name: str) -> str | None:
         """Return the first value of a parameter, or None when it is absent."""
@@ -42,10 +42,10 @@ class Options(NamedTuple):
         return found[0] if found else None
 
     def number(self, name: str) -> int | None:
-        """Return a parameter that is a number, or None when it is absent.
+        """Return a numeric parameter, or None if it is absent.
 
         Raises:
-            Refusal: It is no number from 0 to 2^64-1; with 500, as in Consul.
+            Refusal: The value is not an integer from 0 to 2^64-1. The status is 500, as in Consul.
         """
         found = self.values.get(name)
         if found is None:
@@ -56,31 +56,31 @@ class Options(NamedTuple):
             raise Refusal(500, str(error)) from error
 
     def fresh(self) -> Options:
-        """Return the same for the leader's answer: a stale one was older than the client allows."""
+        """Return these options with default consistency, to repeat a stale read with up-to-date data."""
         return self._replace(consistency=Consistency.DEFAULT, effective=b"leader", max_stale_ms=0.0)
 
     def judged(self) -> Options:
-        """Return the options, for a read.
+        """Validate the read options and return them.
 
         Raises:
-            Refusal: One that says how to read makes no sense.
+            Refusal: A consistency or blocking option is invalid.
         """
         if self.error:
             raise Refusal(400, self.error)
         return self
 
     def refuse_datacenter(self, datacenter: str) -> None:
-        """Judge which datacenter is meant.
+        """Check the ``dc`` parameter.
 
         Raises:
-            Refusal: Another one.
+            Refusal: It names a datacenter other than ``datacenter``.
         """
         if (self.first("dc") or datacenter) != datacenter:
             raise Refusal(500, "No path to datacenter")
 
 
 def parse_options(raw: bytes) -> Options:
-    """Parse a query string. Short ones are remembered: clients repeat a handful of them."""
+    """Parse a query string. Short ones are cached, because clients repeat a few of them."""
     if not raw:
         return NO_OPTIONS
     return _parse_cached(raw) if len(raw) <= _CACHED_QUERY_BYTES_MAX else _parse(raw)
@@ -91,7 +91,7 @@ def _failed(values: dict[str, list[str]], message: str) -> Options:
 
 
 def _parse(raw: bytes) -> Options:
-    """Parse in Consul's order, so that of two mistakes the same one is reported."""
+    """Parse in Consul's order, so that the same error is reported if there are several."""
     values = parse_query(raw)
     stale = "stale" in values
     max_stale_ms = 0.0
@@ -134,7 +134,7 @@ def _parse(raw: bytes) -> Options:
 
 
 def _enterprise(values: dict[str, list[str]]) -> str:
-    """Find namespaces and partitions; empty ones are fine."""
+    """Return the error for a non-empty namespace or partition parameter, or an empty string."""
     for name, feature in (("ns", "Namespaces are"), ("partition", "Partitions are")):
         if values.get(name, [""])[0]:
             return (
@@ -157,18 +157,20 @@ def refuse_namespace(headers: Mapping[str, str]) -> None:
 
 
 def _wait_s(raw: str) -> float:
-    """Return the wait limit: absent, zero and negative mean the default."""
+    """Return the timeout of a blocking query. An absent, zero or negative value selects the default."""
     wait_s = parse_duration_ns(raw) / 1e9 if raw else 0.0
     return min(wait_s, WAIT_MAX_S) if wait_s > 0 else WAIT_DEFAULT_S
 
 
 _parse_cached = lru_cache(maxsize=256)(_parse)
 NO_OPTIONS = Options({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
-"""What an empty query means."""
+"""The options of an empty query string."""
 LOCAL = NO_OPTIONS._replace(consistency=Consistency.STALE, effective=b"stale")
-"""This node's own state, as it is."""
+"""The options for reading this node's local state."""
 
 
 def secret_of(query: bytes, in_headers: str) -> str:
-    """Return the secret that a request shows: in its query before those in its headers, as in Consul."""
+    """Return the request's token secret. The query parameter takes precedence over headers, as in
+    Consul.
+    """
     return (parse_options(query).first("token") if b"token=" in query else "") or in_headers

@@ -8,9 +8,9 @@ from kvnode.http.paths import unquote
 
 
 def parse_query(raw: bytes) -> dict[str, list[str]]:
-    """Split a query string; a malformed pair is left out, as ``URL.Query`` does.
+    """Split a query string and drop malformed pairs, as Go's ``URL.Query`` does.
 
-    Bytes that are no UTF-8 survive as surrogate escapes: encode with ``surrogateescape``.
+    Invalid UTF-8 bytes become surrogate escapes, so encode the values with ``surrogateescape``.
     """
     values: dict[str, list[str]] = {}
     for pair in raw.split(b"&"):
@@ -27,7 +27,7 @@ def parse_query(raw: bytes) -> dict[str, list[str]]:
 
 
 def encode_query(values: dict[str, list[str]]) -> str:
-    """Encode again with the names sorted, as ``Values.Encode`` does."""
+    """Encode a query string with sorted names, as Go's ``Values.Encode`` does."""
     return "&".join(
         f"{quote_plus(name, errors='surrogateescape')}={quote_plus(value, errors='surrogateescape')}"
         for name in sorted(values)

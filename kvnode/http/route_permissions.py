@@ -1,7 +1,7 @@
-"""What the access rules must allow for a route, beside the data that it reads and writes.
+"""The ACL permissions that a route requires in addition to those for the data it reads and writes.
 
-Every route names one of these. What is read from the store is what may be seen there, and every command is
-judged by itself (``access``), so for most routes there is nothing else to ask.
+Every route declares one of these. Most need nothing more, because reads see an ACL-filtered store and
+each command is authorized separately (``kvnode.auth.enforcer``).
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ Needs = Callable[[Request, ReadableStore], Iterable[Need]]
 
 
 def by_data(_request: Request, _store: ReadableStore) -> Iterable[Need]:
-    """Need nothing else: everything that is read or written goes through the store."""
+    """Require no further permission, because the store authorizes everything that is read or written."""
     return ()
 
 
 def anybody(_request: Request, _store: ReadableStore) -> Iterable[Need]:
-    """Need nothing: the answer tells nothing that is worth protecting."""
+    """Require no permission, because the route is public or checks the caller itself."""
     return ()
 
 
 def whole(resource: str, access: Access) -> Needs:
-    """Need access to a resource without names."""
+    """Require access to a resource type that has no names, such as ``operator``."""
     needs = (Need(resource, access),)
     return lambda _request, _store: needs
 

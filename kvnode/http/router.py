@@ -1,8 +1,7 @@
-"""Which handler answers which path, and what every route answers alike.
+"""Maps a request's method and path to a route.
 
-A table and one look-up: exact paths first, then prefixes that end with a slash, the longest first, as
-Go's ``ServeMux`` does. OPTIONS, 405, 404 and unsupported conditions (``conditions``) are decided here, before
-a body is read.
+Exact paths match first, then prefixes that end with a slash, longest first, as in Go's ``ServeMux``.
+OPTIONS, 404, 405 and unsupported parameters (``conditions``) are handled here, before the body is read.
 """
 
 from __future__ import annotations
@@ -20,58 +19,63 @@ from kvnode.http.paths import redirect, resolve
 from kvnode.store.readable import ReadableStore
 
 Handler = Callable[[Request], Operation | Response | Coroutine[Any, Any, Response | Stream]]
-"""Says what a request asks for, or answers it. Only what takes several steps is awaited."""
+"""Returns an operation for the runner, a response, or a coroutine if the request takes several steps."""
 
 _ORDER = ("GET", "PUT", "POST", "DELETE")
-"""Of methods in ``Allow``."""
+"""The order of the methods in ``Allow``."""
 
 
 class Route(NamedTuple):
-    """One method of one path."""
+    """The declaration of one method on one path."""
 
     method: str
     path: str
-    """Exact, or a prefix when it ends with a slash; also the route's label in the metrics."""
+    """An exact path, or a prefix if it ends with a slash. It is also the route's label in the metrics."""
     handler: Handler
     parameters: tuple[Parameter, ...] = ()
     """A parameter that ``conditions`` lists is rejected unless it is declared here."""
     namespaced: bool = False
-    """In Consul Enterprise, what it reads or writes lies in a namespace: another than the default one is
-    refused."""
+    """True if the route's data is namespaced in Consul Enterprise. Requests that name a namespace are
+    rejected.
+    """
     listed: bool = True
-    """Whether ``Allow`` has the method."""
+    """Whether the method appears in ``Allow``."""
     large_body: bool = False
-    """The body is a value: bounded by ``value_bytes_max``, and refused with Consul's text."""
+    """True if the body is a KV value, which is limited by ``value_bytes_max`` instead of
+    ``txn_bytes_max``.
+    """
     upload: bool = False
-    """The body goes to a file (``Request.upload``), bounded by ``upload_bytes_max``."""
+    """True if the body is spooled to a file (``Request.upload``) and limited by ``upload_bytes_max``."""
     needs: Callable[[Request, ReadableStore], Iterable[Need]] | None = None
-    """What the access rules must allow, beside the data that is read and written. Every route says it."""
+    """The permissions required in addition to those for the data. Every route must declare them."""
     summary: str = ""
-    """For ``/openapi.json`` and the manual; empty: the first line of the handler's docstring."""
+    """The summary in ``/openapi.json`` and the manual. The default is the handler docstring's first
+    line.
+    """
 
     @property
     def v1(self) -> bool:
-        """Whether the route is one of Consul's: they register no HEAD."""
+        """Whether the route is one of Consul's. These do not support HEAD."""
         return self.path.startswith("/v1/")
 
 
 class Match(NamedTuple):
-    """A route and the path that led to it."""
+    """A route together with the path and query that matched it."""
 
     route: Route
     path: bytes
-    """Decoded and clean."""
+    """The decoded and normalized path."""
     query: bytes
-    """As received."""
+    """The query string as received."""
 
     @property
     def rest(self) -> bytes:
-        """What follows the route's path."""
+        """The part of the path after the route's prefix."""
         return self.path[len(self.route.path.encode()) :]
 
 
 class Router:
-    """The table."""
+    """The routing table."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         """Index the routes."""
@@ -89,7 +93,7 @@ class Router:
         self._prefixes = sorted(prefixes, key=len, reverse=True)
 
     def find(self, method: str, raw_path: bytes, raw_query: bytes) -> Match | tuple[str, Response]:
-        """Find the route, or the answer at once with its label for the metrics."""
+        """Return the matching route, or a metrics label and the response if no handler is needed."""
         path = resolve(method, raw_path, raw_query)
         if isinstance(path, Response):
             return "redirect" if path.status in {301, 307} else "bad_path", path
@@ -112,9 +116,8 @@ class Router:
 
     def query_error(self, method: str, path: str, raw_query: bytes) -> str:
         """Return why the route with this method and path rejects a query string, or an empty string."""
-        if not path.startswith(
-            ("/v1/", "/kv/")
-        ):  # pages and probes get the parameters of other systems
+        # The web UI and the probes may receive parameters that are meant for other systems.
+        if not path.startswith(("/v1/", "/kv/")):
             return ""
         return ineffective_condition(method, raw_query, self._declared[method, path])
 

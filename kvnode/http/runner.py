@@ -1,6 +1,7 @@
-"""One way for every request: does what a route asks for, and answers.
+"""Executes the operation that a route handler returns, and builds the response.
 
-Both shells go through ``start``: it knows no task and no future. ``run`` is for the shell that awaits.
+Both servers use ``Runner.start``, which works with callbacks and creates no task or future.
+``Runner.run`` wraps it in a coroutine for the aiohttp server.
 """
 
 from __future__ import annotations
@@ -48,9 +49,9 @@ _SNAPSHOT_ROUTE: Final = "/v1/snapshot"
 
 
 def read_head(index: int, view: ReadView, options: Options, more: bytes = b"") -> bytes:
-    """Build the headers of a read, and ``more``. The index is never 0."""
+    """Build the headers of a read response, followed by ``more``. An index of 0 is reported as 1."""
     known = b"true" if view.known_leader else b"false"
-    return (  # only a literal format is compiled
+    return (  # mypyc optimizes only a literal format string
         b"%bX-Consul-Index: %d\r\nX-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
         b"X-Consul-Effective-Consistency: %b\r\nX-Consul-Query-Backend: blocking-query\r\n%b"
         % (VARY, index or 1, known, view.last_contact_ms, options.effective, more)
@@ -69,7 +70,7 @@ class Runner:
         self._blocking = blocking
         self._settings = settings
         self._access = access
-        """None: everybody may do everything."""
+        """None if ACLs are disabled."""
         self._revocations = revocations
         self._long_answers = Backlog(settings.list_turn_s)
 
@@ -99,12 +100,12 @@ class Runner:
         operation = route.handler(request)
         if self._access is not None and isinstance(operation, Read):
             operation = self._judged_again(route, request, operation)
-        if DC in route.parameters:  # the handler's own mistakes come first, as in Consul
+        if DC in route.parameters:  # errors of the handler take precedence, as in Consul
             try:
                 request.options.refuse_datacenter(self._settings.datacenter)
             except Refusal:
                 if isinstance(operation, Coroutine):
-                    operation.close()  # it has not begun
+                    operation.close()  # it was never started
                 raise
         answer: Response | Stream
         if isinstance(operation, Response):
@@ -143,7 +144,7 @@ class Runner:
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
 
         def respond(response: Response) -> None:
-            if not future.done():  # the client may have hung up
+            if not future.done():  # the client may have disconnected
                 future.set_result(response)
 
         parked = self.start(operation, respond, stamp, request.caller)
@@ -183,7 +184,7 @@ class Runner:
             await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
         try:
             access.check(request.caller, route.needs(request, self._replica.store))
-        except PermissionDenied:  # this node may not know the newest rules
+        except PermissionDenied:  # this node's ACLs may be out of date
             await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
             try:
                 access.check(request.caller, route.needs(request, self._replica.store))
@@ -192,9 +193,10 @@ class Runner:
                 raise
 
     def _judged_again(self, route: Route, request: Request, read: Read) -> Read:
-        """Judge once more when the store is read: only then this node is known to have the newest rules.
+        """Wrap a read so that it is authorized again when it runs, because only then are the ACLs up to
+        date.
 
-        So is a change of the access rules that has to begin again.
+        An ACL change that has to be retried is authorized again as well.
         """
         answer = partial(self._answer_if_allowed, route, request, read)
         return Read(read.options, answer, read.watch, read.v1)
@@ -208,7 +210,7 @@ class Runner:
         view: ReadView,
         options: Options,
     ) -> Any:
-        assert route.needs is not None, "it was judged"
+        assert route.needs is not None, "a route without needs is denied earlier"
         judge(store, route.needs(request, self._replica.store))
         found = read.answer(store, view, options)
         if isinstance(found, Write) and found.anew is not None:
@@ -227,13 +229,13 @@ class Runner:
         stamp: Stamp | None = None,
         caller: Caller = ANONYMOUS_CALLER,
     ) -> Parked | None:
-        """Run an operation; ``respond`` is called exactly once, in a later turn of the loop.
+        """Start an operation. ``respond`` is called exactly once, in a later event-loop iteration.
 
-        ``stamp`` makes a write one that is done once; ``caller`` is the origin of the request.
+        ``stamp`` makes a write idempotent. ``caller`` is the origin of the request.
 
         Returns:
-            The handle of a blocking read. When its client hangs up, give it to ``cancel``; ``respond`` is
-            then not called any more.
+            The handle of a blocking query, otherwise None. Pass it to ``cancel`` if the client
+            disconnects; ``respond`` is then not called.
         """
         if isinstance(operation, Read):
             done = self._reading(operation, respond, caller)
@@ -254,7 +256,7 @@ class Runner:
         return None
 
     def answer_now(self, operation: Operation, respond: Respond, caller: Caller) -> bool:
-        """Begin to answer within this call, if it is a read that waits for nothing. False: use ``start``."""
+        """Run a read immediately if it need not wait. Return False if the caller must use ``start``."""
         if not isinstance(operation, Read) or operation.watch is not None:
             return False
         view = self._replica.read_now(operation.options.consistency)
@@ -266,9 +268,9 @@ class Runner:
         self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,
         *, is_sure: bool = False,
     ) -> None:  # fmt: skip
-        """Judge a command and replicate it; again, when the rules have changed on its way.
+        """Authorize a command and replicate it. Retry if the ACLs change before it is applied.
 
-        ``is_sure``: this node knows the newest rules, so a refusal is final.
+        ``is_sure`` means that this node's ACLs are up to date, so that a denial is final.
         """
         again = partial(self._write_again, access, caller, write, command, respond)
         try:
@@ -311,10 +313,10 @@ class Runner:
         done(result, error)
 
     def cancel(self, parked: Parked) -> None:
-        """The client of a blocking read is gone. Idempotent."""
+        """Cancel a blocking query whose client has disconnected. Calling this twice is harmless."""
         self._blocking.cancel(parked)
 
-    # -- completions: they must not raise into the replica ------------------------------------------
+    # -- callbacks of the replica, which must not raise -----------------------------------------------
 
     def _reading(self, read: Read, respond: Respond, caller: Caller) -> Done[ReadView]:
         return lambda view, error: self._read(read, respond, caller, view, error)
@@ -330,7 +332,7 @@ class Runner:
         view: ReadView | None,
         error: KvnodeError | None,
     ) -> None:
-        """The store may be read right now, and only now."""
+        """Perform a read. The replica guarantees the requested consistency only during this callback."""
         options = read.options
         try:
             if view is None:
@@ -340,7 +342,7 @@ class Runner:
                 access.freshness.confirm(self._reading(read, respond, caller))
                 return
             if 0 < options.max_stale_ms < view.last_contact_ms:
-                # Too old: the leader answers instead, as if staleness had not been allowed.
+                # The local state is too old, so repeat the read with default consistency.
                 self.start(read.fresh(), respond, None, caller)
                 return
             store = self._store(caller.secret)
@@ -360,13 +362,13 @@ class Runner:
                 self.start(found, respond, None, caller)
                 return
         except PermissionDenied as denied:
-            if options.consistency is Consistency.STALE:  # this node may not know the newest rules
+            if options.consistency is Consistency.STALE:  # this node's ACLs may be out of date
                 self.start(read.fresh(), respond, None, caller)
                 return
             if self._access is not None:
                 self._access.refused(caller, denied)
             response = errors.refuse(denied, v1=read.v1, write=False)
-        except Exception as problem:  # noqa: BLE001  # whatever it is, it is the answer
+        except Exception as problem:  # noqa: BLE001  # any error becomes the response
             response = errors.refuse(problem, v1=read.v1, write=False)
         respond(response)
 
@@ -421,7 +423,7 @@ class Runner:
 
 
 def _answering(answer: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:
-    """Build the long answer to a write."""
+    """Build a large response to a write in steps."""
     try:
         response = yield from answer
     except Exception as problem:  # noqa: BLE001
@@ -430,11 +432,11 @@ def _answering(answer: Steps[Response], v1: bool, respond: Respond) -> Steps[Non
 
 
 def _is_stale(options: Options) -> bool:
-    """Whether a client asked for a stale read; what an agent tells of itself is no such thing."""
+    """Whether the client requested a stale read. Reads of the agent's own state do not count."""
     return options.effective == b"stale" and options is not LOCAL
 
 
 def _found(read: Read, view: ReadView, found: Found) -> Response:
-    """Add the headers that reads have under ``/v1``."""
+    """Build the response to a read, with Consul's read headers if the route is under ``/v1``."""
     head = read_head(found.index, view, read.options, found.head) if read.v1 else found.head
     return Response(found.status, head, found.body)

@@ -105,7 +105,7 @@ async def test_pretty_pages(kv: Kv) -> None:
 @pytest.mark.parametrize("limit", ["0", "-1", "x", "", "1e3", "9" * 30])
 async def test_a_bad_limit_is_400(kv: Kv, limit: str) -> None:
     answer = await kv.get("", f"keys&limit={limit}")
-    assert (answer.status, answer.text) == (400, "Invalid limit: a number from 1 on")
+    assert (answer.status, answer.text) == (400, "Invalid limit: must be a positive integer")
 
 
 async def test_what_is_no_list_has_no_pages(kv: Kv) -> None:
@@ -219,10 +219,10 @@ async def test_a_time_goes_with_flags_and_conditions(kv: Kv) -> None:
     [
         ("5", 'Invalid ttl: time: missing unit in duration "5"'),
         ("x", 'Invalid ttl: time: invalid duration "x"'),
-        ("0", 'Invalid ttl "0": 1s is the shortest (setting key_ttl_min_s)'),
-        ("-5s", 'Invalid ttl "-5s": 1s is the shortest (setting key_ttl_min_s)'),
-        ("999ms", 'Invalid ttl "999ms": 1s is the shortest (setting key_ttl_min_s)'),
-        ("90000h", 'Invalid ttl "90000h": 87600h0m0s is the longest'),
+        ("0", 'Invalid ttl "0": the minimum is 1s (setting key_ttl_min_s)'),
+        ("-5s", 'Invalid ttl "-5s": the minimum is 1s (setting key_ttl_min_s)'),
+        ("999ms", 'Invalid ttl "999ms": the minimum is 1s (setting key_ttl_min_s)'),
+        ("90000h", 'Invalid ttl "90000h": the maximum is 87600h0m0s'),
     ],
 )
 async def test_a_bad_time_is_400_and_nothing_is_stored(kv: Kv, ttl: str, text: str) -> None:
@@ -324,7 +324,7 @@ async def test_what_is_no_number_is_409(kv: Kv, value: str) -> None:
     answer = await kv.put("n", "", "add=1")
     assert (answer.status, answer.text) == (
         409,
-        "not changed: the key's value is not a decimal number of 64 bits",
+        "not changed: the key's value is not a 64-bit decimal integer",
     )
     assert (await kv.get("n", "raw")).text == value
 

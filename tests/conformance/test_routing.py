@@ -81,7 +81,7 @@ async def test_a_path_that_is_no_key_is_explained(wire: Wire, method: str) -> No
     assert "empty segments" in moved.headers["x-kvnode-reason"]
     moved = await wire(method, "/kv/a//b")
     assert moved.headers["location"] == "/kv/a/b"
-    assert moved.text == "a path has no empty segments and none that are . or ..\n"
+    assert moved.text == "a path must not contain empty, . or .. segments\n"
 
 
 @pytest.mark.parametrize("bad", ["%zz", "%", "%1", "a%2"])

@@ -1,20 +1,23 @@
-"""The API: a module for each part of it. How a route is declared stands in ``kvnode.http``.
+"""The route handlers, one module per part of the API. ``kvnode.http`` explains how to declare a route.
 
 ======================  ====================================================================
-``kv``, ``extensions``  keys, as Consul has them and beyond; the only ones that both shells serve
-``feed``                every change under a prefix, as server-sent events
-``session``, ``txn``    sessions, transactions
-``events``              events, in the order of the log
-``catalog``             reads of nodes, services and checks, for the whole cluster
-``registration``        writes of them, and reads of this node's own
+``kv``, ``kv_extra``    Consul's KV API and kvnode's extensions; also served by the fast path
+``feed``                the change feed, as server-sent events
+``session``, ``txn``    sessions and transactions
+``events``              user events, in log order
+``catalog``             cluster-wide reads of nodes, services and checks
+``registration``        registration of nodes, services and checks
+``agent_lists``         the services and checks that are registered with this node
 ``queries``             prepared queries
-``agent``, ``host``     this node: members, metrics, log, machine
-``operator``            the cluster: members, leadership, autopilot, upgrades
-``snapshot``            everything as one file, and back
-``health``, ``pods``    what probes ask, and a table of all pods
-``absent``              parts of Consul that are not here
-``pages``               the web page
+``acl``, ``login``      tokens, policies and roles; auth methods and binding rules
+``agent``, ``host``     this node's members, metrics, log and host information
+``operator``            membership, leadership, autopilot and upgrades
+``snapshot``            backup and restore
+``health``, ``pods``    health probes, and the status of all pods
+``times``               approximate commit times of indexes
+``ui``, ``root_key``    the web UI, and ``/`` as a single key
+``unsupported``         parts of Consul's API that kvnode does not implement
 ======================  ====================================================================
 
-``table`` gathers what they declare.
+``table`` collects the routes of all modules.
 """

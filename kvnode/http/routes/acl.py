@@ -1,9 +1,10 @@
-"""``/v1/acl``: tokens, policies and roles, as Consul's clients manage them.
+"""``/v1/acl``: Consul's API for tokens, policies and roles.
 
-A change is checked against the rows that this node knows once it is up to date, and takes effect only if no
-row has changed since (``kvnode.store.commands.acl``); else it is checked again.
+A change is validated against this node's up-to-date ACL rows, and takes effect only if no row has
+changed since then (``kvnode.store.commands.acl``). Otherwise it is validated again.
 
-Unlike in Consul a secret is shown once, when it is made: only its hash is kept.
+Unlike in Consul, a token's secret is returned only when the token is created, because only its hash is
+stored.
 """
 
 from __future__ import annotations
@@ -83,14 +84,15 @@ _NO_REPLICATION: Final = {
 
 
 class AclRoutes:
-    """The handlers."""
+    """The handlers for tokens, policies and roles."""
 
     def __init__(
         self, replica: ReplicaFacade, access: AccessControl | None, settings: HttpSettings
     ) -> None:
-        """Read the rules from the whole store: who may call what is said by the routes' needs.
+        """The handlers read the unfiltered store, because each route declares the permission that it
+        requires.
 
-        ``access`` None: there are no rules, and whoever asks is told so.
+        If ``access`` is None, ACLs are disabled and every route returns Consul's 401 error.
         """
         self._rows = AclRows(replica)
         self._is_on = access is not None
@@ -102,10 +104,10 @@ class AclRoutes:
             "ResolvedByAgent": settings.node_name,
         }
         self._reset_file = Path(settings.data_dir or ".") / "acl-bootstrap-reset"
-        """Holds the "reset index" that a refused bootstrap tells."""
+        """To bootstrap again, the operator writes the reset index from the error message to this file."""
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the ACL routes, including those for logins and templated policies."""
         acl = "/v1/acl/"
         declared: tuple[Route, ...] = (
             Route("PUT", acl + "bootstrap", self.bootstrap, _WRITE, needs=anybody),
@@ -150,7 +152,7 @@ class AclRoutes:
         def plan(engine: Engine) -> Change:
             done = read_acl_row(engine.get, *BOOTSTRAP)
             index = 0 if done is None else done.modify_index
-            # Whoever set a token for management has no need of another first one.
+            # A configured management token counts as a bootstrap.
             is_done = done is not None or len(self._access.built_in()) > 1
             if is_done and not self._is_reset(index):
                 reason = f"ACL bootstrap no longer allowed (reset index: {index})"
@@ -165,7 +167,7 @@ class AclRoutes:
         return self._rows.change(plan)
 
     def _is_reset(self, index: int) -> bool:
-        """Whether whoever owns the data directory has asked for another first token, as in Consul."""
+        """Whether the reset file holds ``index``, which allows another bootstrap. The file is deleted."""
         try:
             is_asked = self._reset_file.read_text().strip() == str(index)
             self._reset_file.unlink()
@@ -174,7 +176,7 @@ class AclRoutes:
         return is_asked
 
     def own_token(self, request: Request) -> Read:
-        """Read the token that the request shows."""
+        """Read the token that the request was sent with."""
         secret = request.secret
         if not secret:
             raise PermissionDenied("ACL not found")
@@ -203,7 +205,7 @@ class AclRoutes:
         return self._rows.list(request, ("tokens", wanted, int(time.time())), each)
 
     def token(self, request: Request) -> Read:
-        """Read a token by its accessor; its secret is hidden."""
+        """Read a token by its accessor ID. The secret is hidden."""
         accessor = acl_requests.wanted_id(request, "token")
 
         def show(engine: Engine, token: Token) -> dict[str, Any]:
@@ -303,7 +305,7 @@ class AclRoutes:
         return self._rows.change(plan)
 
     def delete_token(self, request: Request) -> Read:
-        """Delete a token. It has no rights from that log entry on."""
+        """Delete a token, which revokes it immediately."""
         accessor = acl_requests.wanted_id(request, "token")
         if accessor == ANONYMOUS_ID:
             raise Refusal(500, "Delete operation not permitted on the anonymous token")
@@ -336,7 +338,7 @@ class AclRoutes:
         )
 
     def policy(self, request: Request) -> Read:
-        """Read a policy by its id."""
+        """Read a policy by its ID."""
         row_id = acl_requests.wanted_id(request, "policy")
         return self._read_policy(request, lambda engine: find_policy(engine, row_id))
 
@@ -368,7 +370,7 @@ class AclRoutes:
         return self._rows.change_after(partial(acl_requests.read_ahead, members), request, plan)
 
     def delete_policy(self, request: Request) -> Read:
-        """Delete a policy; tokens and roles that have it lose its rules."""
+        """Delete a policy. Tokens and roles that link it lose its rules."""
         row_id = acl_requests.wanted_id(request, "policy")
         if row_id == MANAGEMENT_ID:
             what = "Delete operation not permitted on the builtin global-management policy"
@@ -389,7 +391,7 @@ class AclRoutes:
         return self._rows.list(request, ("roles", policy), each)
 
     def role(self, request: Request) -> Read:
-        """Read a role by its id."""
+        """Read a role by its ID."""
         row_id = acl_requests.wanted_id(request, "role")
         return self._rows.read(
             request, lambda engine: find(engine, Role, row_id), role_json, Refusal(404, "")
@@ -418,7 +420,7 @@ class AclRoutes:
         return self._rows.change_in_turns(request, plan)
 
     def delete_role(self, request: Request) -> Read:
-        """Delete a role; tokens that have it lose its rules."""
+        """Delete a role. Tokens that link it lose its permissions."""
         row_id = acl_requests.wanted_id(request, "role")
         return self._rows.change(lambda _: Change((), [(KINDS[Role], row_id)], lambda _: True))
 

@@ -154,7 +154,7 @@ def read_role(members: Members, engine: Engine, row_id: str) -> Role:
 
 
 def check_name(what: str, name: str) -> None:
-    """Refuse what cannot be a name of a policy, a role or an auth method."""
+    """Reject an invalid name of a policy, role or auth method."""
     if not name:
         raise Refusal(500, f"Invalid {what}: no Name is set")
     if not _is_name(name):
@@ -162,7 +162,7 @@ def check_name(what: str, name: str) -> None:
 
 
 def _name(members: Members, engine: Engine, kind: type[D], row_id: str) -> str:
-    """Return the name of a policy or a role; no other one may have it."""
+    """Return the name of a policy or role after checking that it is valid and unique."""
     what = kind.__name__
     try:
         name = members.text("Name")
@@ -176,7 +176,7 @@ def _name(members: Members, engine: Engine, kind: type[D], row_id: str) -> str:
 
 
 def read_token(members: Members, engine: Engine, former: Token) -> Token:
-    """Return ``former`` with the description and the rights that a body gives it.
+    """Return ``former`` with the description and the permissions from a body.
 
     Raises:
         Refusal: The body is not a valid token.
@@ -253,7 +253,7 @@ def _expiration(members: Members) -> tuple[int, datetime | None]:
 
 
 def stamp(at: datetime) -> str:
-    """Write a time as Go does."""
+    """Format a time as RFC 3339 in UTC, as Go does."""
     return at.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
@@ -354,7 +354,7 @@ def reject_parameters(request: Request, *names: str) -> None:
 
 
 def wanted_id(request: Request, what: str) -> str:
-    """Return the id in the path."""
+    """Return the UUID in the path after validating it."""
     found = request.name
     if not found:
         raise Refusal(400, f"Bad request: Missing {what} ID")
@@ -375,7 +375,7 @@ def wanted_name(request: Request, what: str) -> str:
 
 
 def row_id(members: Members, request: Request, what: str, word: str) -> tuple[str, bool]:
-    """Return the id of what is written, and whether it is new."""
+    """Return the ID of the object to write, and whether the object is new."""
     try:
         given = members.text("ID")
     except ValueError as error:

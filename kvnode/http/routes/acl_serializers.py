@@ -1,4 +1,4 @@
-"""Tokens, policies and roles as JSON, with the members that Consul has, in its order."""
+"""Converts ACL objects to JSON, with Consul's fields in Consul's order."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from kvnode.store.engine import Source
 
 
 def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
-    """Show a policy; lists leave out its rules."""
+    """Return a policy as JSON. Lists omit the rules."""
     shown: dict[str, Any] = {
         "ID": policy.row_id,
         "Name": policy.name,
@@ -36,17 +36,17 @@ def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
         shown["Rules"] = policy.rules
     if policy.datacenters or not rules:
         shown["Datacenters"] = list(policy.datacenters) or None
-    return shown | _end(policy)
+    return shown | _hash_and_indexes(policy)
 
 
 def role_json(source: Source, role: Role) -> dict[str, Any]:
-    """Show a role."""
+    """Return a role as JSON."""
     head = {"ID": role.row_id, "Name": role.name, "Description": role.description}
-    return head | _grants(source, role.grants) | _end(role)
+    return head | _grants(source, role.grants) | _hash_and_indexes(role)
 
 
 def token_json(source: Source, token: Token, secret: str = "") -> dict[str, Any]:
-    """Show a token; its secret, where that is known."""
+    """Return a token as JSON. The secret is hidden unless the caller supplies it."""
     shown: dict[str, Any] = {"AccessorID": token.row_id}
     shown["SecretID"] = secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN)
     shown["Description"] = token.description
@@ -57,7 +57,7 @@ def token_json(source: Source, token: Token, secret: str = "") -> dict[str, Any]
     if token.expires:
         shown["ExpirationTime"] = token.expires
     shown["CreateTime"] = token.created or "0001-01-01T00:00:00Z"
-    return shown | _end(token)
+    return shown | _hash_and_indexes(token)
 
 
 def expansion_json(source: Source, token: Token) -> dict[str, Any]:
@@ -93,7 +93,7 @@ def synthetic_policy(template: str, name: str) -> Policy:
 
 
 def method_json(method: AuthMethod, *, config: bool = True) -> dict[str, Any]:
-    """Show an auth method; lists leave out its configuration."""
+    """Return an auth method as JSON. Lists omit the configuration."""
     shown: dict[str, Any] = {}
     if method.token_ttl_ns:
         shown["MaxTokenTTL"] = format_duration(method.token_ttl_ns)
@@ -110,7 +110,7 @@ def method_json(method: AuthMethod, *, config: bool = True) -> dict[str, Any]:
 
 
 def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
-    """Show a binding rule."""
+    """Return a binding rule as JSON."""
     shown: dict[str, Any] = {
         "ID": rule.row_id,
         "Description": rule.description,
@@ -125,7 +125,7 @@ def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
 
 
 def _grants(source: Source, grants: Grants, roles: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Show where rules come from; a link to what was deleted is gone."""
+    """Return the linked policies, roles and identities. Links to deleted objects are omitted."""
     policies = [find_policy(source, policy_id) for policy_id in grants.policies]
     members = {
         "Policies": [{"ID": p.row_id, "Name": p.name} for p in policies if p is not None],
@@ -151,8 +151,8 @@ def _grants(source: Source, grants: Grants, roles: tuple[str, ...] = ()) -> dict
     return {name: member for name, member in members.items() if member}
 
 
-def _end(value: Policy | Role | Token) -> dict[str, Any]:
-    """Show a hash of the content, by which clients see a change, and the indexes."""
+def _hash_and_indexes(value: Policy | Role | Token) -> dict[str, Any]:
+    """Return the indexes, and a content hash that lets clients detect changes."""
     content = blake2b(to_document(value), digest_size=32).digest()
     return {
         "Hash": b64encode(content).decode(),

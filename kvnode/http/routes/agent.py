@@ -1,6 +1,6 @@
-"""``/v1/status`` and what ``/v1/agent`` says of the node itself and of the members.
+"""``/v1/status``, and the ``/v1/agent`` routes about this node and the cluster's members.
 
-Built from ``Status`` alone, so every node answers them without a leader, as Consul's agents do.
+The reads use only local state, so they work without a leader, as on Consul's agents.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 BUILD_DATE: Final = "1970-01-01T00:00:00Z"
-"""Builds are repeatable, so they know no date."""
+"""A fixed date, because builds are reproducible."""
 
 
 _MONITOR: Final = (
     Parameter(
         "loglevel",
-        "trace, debug, info (the default), warn or error; independent of the node's own.",
+        "trace, debug, info (the default), warn or error. Independent of the node's log level.",
     ),
-    Parameter("logjson", "One JSON object per line.", FLAG),
+    Parameter("logjson", "Return one JSON object per line.", FLAG),
 )
 _LOG_LEVELS: Final = {
     "trace": "trace",
@@ -66,13 +66,15 @@ _LOG_LEVELS: Final = {
     "error": "error",
 }
 _MEMBERS: Final = (
-    Parameter("wan", "Names with the datacenter.", FLAG),
+    Parameter("wan", "Append the datacenter to each name.", FLAG),
     Parameter("segment", "Only `_all` is accepted, because there are no network segments."),
     FILTER,
 )
 _JOIN: Final = (Parameter("wan", "Rejected, because there is no WAN federation."),)
-_METRICS: Final = (Parameter("format", "prometheus: the text format."),)
-_FORCE: Final = (Parameter("prune", "Accepted; a member is always removed for good.", FLAG),)
+_METRICS: Final = (Parameter("format", "`prometheus` selects the Prometheus text format."),)
+_FORCE: Final = (
+    Parameter("prune", "No effect, because the member is always removed completely.", FLAG),
+)
 
 
 def _host_port(address: str) -> tuple[str, int]:
@@ -81,7 +83,7 @@ def _host_port(address: str) -> tuple[str, int]:
 
 
 class AgentRoutes:
-    """The handlers."""
+    """The handlers for ``/v1/status``, ``/metrics`` and the agent's own routes."""
 
     def __init__(self, context: HttpContext, registry: CollectorRegistry) -> None:
         self._replica = context.replica
@@ -92,7 +94,9 @@ class AgentRoutes:
         self._follow_log = context.follow_log
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them. Whatever is asked of an agent itself, it has one datacenter and one state."""
+        """Return the routes. The agent routes describe this node, so they take no ``dc`` or consistency
+        mode.
+        """
         agent, node = "/v1/agent/", self._settings.node_name
         reads, writes = (
             route_permissions.agent(Access.READ, node),
@@ -135,7 +139,7 @@ class AgentRoutes:
         )
 
     def leader(self, request: Request) -> Response:
-        """Read the leader's peer address; empty without a leader."""
+        """Read the leader's peer address, which is empty if there is no leader."""
         request.options.judged()
         return json_answer(self._replica.status().leader_address)
 
@@ -145,7 +149,7 @@ class AgentRoutes:
         return json_answer([member.address for member in self._replica.status().members])
 
     def own(self, request: Request) -> Read:
-        """Read configuration, membership and numbers of this node."""
+        """Read this node's configuration, membership and statistics."""
         registered = Document("registered", partial(_count_registered, self._replica.status().name))
         listing = Listing(
             registered, lambda listed: json_answer(self._describe(json.loads(listed.body)))
@@ -188,7 +192,7 @@ class AgentRoutes:
         }
 
     def members(self, request: Request) -> Read:
-        """List the members."""
+        """List the cluster's members."""
         options = request.options
         if (options.first("segment") or "_all") != "_all":
             raise Refusal(500, "Network segments are not supported in this version of Consul")
@@ -196,7 +200,7 @@ class AgentRoutes:
         wanted = parse_filter(expression, MEMBER) if expression else None
         suffix = f".{self._settings.datacenter}" if "wan" in options.values else ""
 
-        def list_them(store: ReadableStore, *_: object) -> Response:
+        def list_members(store: ReadableStore, *_: object) -> Response:
             listed = []
             for member in self._replica.status().members:
                 shown = self._member(member)
@@ -206,10 +210,10 @@ class AgentRoutes:
                     listed.append(shown)
             return json_answer(listed)
 
-        return Read(LOCAL, list_them)
+        return Read(LOCAL, list_members)
 
     def metrics(self, request: Request) -> Response:
-        """Read the metrics as JSON; a scraper gets Prometheus' text."""
+        """Read the metrics as JSON, or in Prometheus format if the client requests it."""
         format_ = request.options.first("format")
         if format_ == "prometheus" or metrics.is_scraper(request.headers):
             body = metrics.exposition(self._registry)
@@ -217,25 +221,25 @@ class AgentRoutes:
         return json_answer(metrics.consul_document(self._registry))
 
     def prometheus(self, request: Request) -> Response:
-        """Read the metrics as Prometheus' text."""
+        """Read the metrics in Prometheus format."""
         return Response(200, metrics.CONTENT_TYPE, metrics.exposition(self._registry))
 
     async def reload(self, request: Request) -> Response:
-        """Read the configuration again."""
+        """Reload the configuration."""
         if self._reload is None:
             raise Refusal(500, "this node has no configuration to reload")
         await self._reload()
         return Response(200, VARY)
 
     async def leave(self, request: Request) -> Response:
-        """Take this node out of the cluster, and stop it."""
+        """Remove this node from the cluster and shut it down."""
         if self._leave is None:
             raise Refusal(500, "this node cannot leave on request")
         await self._leave()
         return Response(200, VARY)
 
     async def join(self, request: Request) -> Response:
-        """Look for a cluster at an address, or tell a newcomer there of this one."""
+        """Join the cluster at an address, or invite the new node at that address to this cluster."""
         if request.options.first("wan"):
             raise Refusal(500, "WAN Federation is disabled")
         address = request.name
@@ -247,7 +251,7 @@ class AgentRoutes:
         return Response(200, VARY)
 
     def force_leave(self, request: Request) -> Ask:
-        """Remove a member that nothing is heard of; one that is alive stays."""
+        """Remove a failed member. A member that is alive is not removed."""
         name = request.name
         local = name.removesuffix(f".{self._settings.datacenter}")
 
@@ -259,7 +263,7 @@ class AgentRoutes:
         return Ask(lambda replica, done: replica.force_leave(local, done), answer, writes=True)
 
     def version(self, request: Request) -> Response:
-        """Read the version."""
+        """Read the version and build information."""
         document = {
             "SHA": __version__,
             "BuildDate": BUILD_DATE,
@@ -269,18 +273,18 @@ class AgentRoutes:
         return json_answer(document)
 
     def host(self, request: Request) -> Response:
-        """Read facts about the machine."""
+        """Read information about the host."""
         return json_answer(host.collect())
 
     async def monitor(self, request: Request) -> Stream:
-        """Follow the node's log from now on."""
+        """Stream the node's log."""
         options = request.options
         wanted = options.first("loglevel") or "info"
         level = _LOG_LEVELS.get(wanted.lower())
         if level is None:
             raise Refusal(400, f"Unknown log level: {wanted}")
         if self._follow_log is None:
-            raise Refusal(500, "this node has no log to show")
+            raise Refusal(500, "log streaming is not available on this node")
         chunks = self._follow_log(level, "logjson" in options.values)
         return Stream(200, VARY + TEXT_TYPE, chunks, endless=True)
 
@@ -329,7 +333,7 @@ class AgentRoutes:
         return "1" if self._settings.acl_enabled and member.version != RELEASES[0] else "0"
 
     def _absent_member(self, status: Status) -> dict[str, Any]:
-        """Describe this node while it is no member yet."""
+        """Describe this node before it has joined a cluster."""
         me = MemberStatus(
             status.node_id, status.name, "", "", voter=False, leader=False, connected=True,
             match_index=Index(0),
@@ -337,7 +341,7 @@ class AgentRoutes:
         return self._member(me) | {"Status": 0}
 
     def _stats(self, status: Status, registered: dict[str, int]) -> dict[str, dict[str, str]]:
-        """Return what ``consul info`` prints; every value is text."""
+        """Return the statistics that ``consul info`` prints. All values are strings."""
         settings = self._settings
         leading = status.leader_id == status.node_id
         role = "leader" if leading else status.role.value
@@ -397,7 +401,7 @@ class AgentRoutes:
 
 
 def _count_registered(name: str, view: View) -> tuple[int, Items]:
-    """Count what is registered with a node, besides what every node has."""
+    """Count the services and checks of a node, excluding the built-in ones."""
     registry = unfiltered_registry(view)
 
     def counts() -> Iterator[tuple[str, int] | None]:
@@ -422,7 +426,7 @@ def _count_registered(name: str, view: View) -> tuple[int, Items]:
 
 
 def _gossip(status: Status) -> dict[str, str]:
-    """Return what Consul says of its gossip, as far as there is anything like it here."""
+    """Return Consul's gossip statistics, approximated from the Raft state."""
     silent = sum(not member.connected for member in status.members)
     zeros = (
         "coordinate_resets", "event_queue", "health_score", "intent_queue", "left", "query_queue",

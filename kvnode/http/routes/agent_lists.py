@@ -1,4 +1,4 @@
-"""What an agent says of the services and checks registered with it."""
+"""Reads of the services and checks that are registered with this node."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _WORST: Final = (_MAINTENANCE, CRITICAL, WARNING, PASSING)
 
 
 class Asked(NamedTuple):
-    """Who is asked, and how to answer."""
+    """The parameters of a request about this node's services or checks."""
 
     node: str
     datacenter: str
@@ -54,7 +54,7 @@ class Asked(NamedTuple):
     as_text: bool
     pretty: bool
     wanted: Filter | None
-    """Applied to each item of a list."""
+    """The filter expression, which is applied to each item of a list."""
 
 
 def _is_own(service: Service) -> bool:
@@ -99,7 +99,7 @@ def checks(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
 
 
 def service(asked: Asked, registry: Registry) -> Response:
-    """One service, with its hash."""
+    """Return one service with its content hash."""
     service = registry.service(asked.node, asked.name)
     if service is None or not _is_own(service):
         raise Refusal(404, f"unknown service ID: {asked.name}")
@@ -110,13 +110,13 @@ def service(asked: Asked, registry: Registry) -> Response:
 
 
 def is_another(asked: Asked, known: str, registry: Registry) -> bool:
-    """Whether a service is not the one that a client knows by its hash."""
+    """Whether the service is gone or its content hash differs from ``known``."""
     service = registry.service(asked.node, asked.name)
     return service is None or service_digest(agent_service_json(service)) != known
 
 
 def service_digest(document: Any) -> str:
-    """Return 16 hex digits that change whenever the service does; Consul's are others."""
+    """Return a content hash of 16 hex digits. The values differ from Consul's."""
     return f"{zlib.crc32(dump_json(document)):08x}{zlib.adler32(dump_json(document)):08x}"
 
 
@@ -129,7 +129,7 @@ def _worst(found: set[str]) -> str:
 
 
 def _state(service: Service, checks: list[Check]) -> dict[str, Any]:
-    """Describe a service with the worst status of its checks and its node's."""
+    """Describe a service with the worst status among its own checks and its node's."""
     found = {_MAINTENANCE if check.type == _MAINTENANCE else check.status for check in checks}
     return {
         "AggregatedStatus": _worst(found),
@@ -139,27 +139,31 @@ def _state(service: Service, checks: list[Check]) -> dict[str, Any]:
 
 
 def health_of_id(asked: Asked, registry: Registry) -> Response:
-    """Read the worst status of a service's checks."""
+    """Read the aggregated health of a local service by ID."""
     if not asked.name:
         raise Refusal(500, "Bad request: Missing serviceID")
     service = registry.service(asked.node, asked.name)
     if service is None:
         missing = dump_json({"AggregatedStatus": CRITICAL, "Service": None, "Checks": None})
-        return _told(asked, f"ServiceId {asked.name} not found", missing)
+        return _health_response(asked, f"ServiceId {asked.name} not found", missing)
     own = registry.checks_of(asked.node, service.service_id)
     state = _state(service, own + _node_checks(asked, registry))
-    return _told(asked, state["AggregatedStatus"], dump_json(state))
+    return _health_response(asked, state["AggregatedStatus"], dump_json(state))
 
 
 def health_of_name(asked: Asked, _registry: Registry) -> Listing:
-    """Read the worst status of all services of a name."""
+    """Read the aggregated health of the local services with a name."""
     if not asked.name:
         raise Refusal(500, "Bad request: Missing service Name")
-    return Listing(_HealthOfName(asked), lambda listed: _told(asked, listed.summary, listed.body))
+    return Listing(
+        _HealthOfName(asked), lambda listed: _health_response(asked, listed.summary, listed.body)
+    )
 
 
 class _HealthOfName(NamedTuple):
-    """A ``lists.Question``. Its answer has no index; its summary is the worst status."""
+    """The list query for ``health_of_name``. Its result has no index, and its summary is the worst
+    status.
+    """
 
     asked: Asked
 
@@ -167,7 +171,7 @@ class _HealthOfName(NamedTuple):
         return store.moment
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
-        """It is never refused for its length: a load balancer would take that for a failure."""
+        """Ignore the size limit, because a load balancer would treat that error as a failed check."""
         body = Body(sys.maxsize, PRETTY_ARRAY if self.asked.pretty else ARRAY, "")
         return body, self._steps(view.registry(), body)
 
@@ -187,8 +191,8 @@ class _HealthOfName(NamedTuple):
         return 0
 
 
-def _told(asked: Asked, reason: str, document: bytes) -> Response:
-    """Answer with the worst status as the code, as load balancers want it; any other reason is 404."""
+def _health_response(asked: Asked, reason: str, document: bytes) -> Response:
+    """Map the worst check status to an HTTP status for load balancers. Any other reason gives 404."""
     status = _STATUS.get(reason, 404)
     head = b"X-Consul-Reason: %b\r\n" % reason.encode("latin-1", "replace").translate(None, b"\r\n")
     if status in {429, 503}:

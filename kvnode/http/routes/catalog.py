@@ -1,7 +1,7 @@
-"""Reads of the registry, ``/v1/catalog/…`` and ``/v1/health/…``.
+"""Catalog reads: ``/v1/catalog/…`` and ``/v1/health/…``.
 
-Each kind of read has an index of its own, as in Consul, and blocks on it: a service is
-woken by its own instances and by the checks and nodes that they depend on, and by nothing else.
+As in Consul, each kind of read has its own index to block on. For example, a query for a service wakes
+only on changes to its instances and to the checks and nodes that they depend on.
 """
 
 from __future__ import annotations
@@ -49,47 +49,48 @@ from kvnode.store.view import View
 
 
 class Asked(NamedTuple):
-    """What one request wants to know."""
+    """The parameters of one catalog request."""
 
     kind: Kind
     name: str
-    """Of a node, a service or a state; empty: the read has none."""
+    """The node, service or check state in the path, or empty if the route takes none."""
     datacenter: str
     passing: bool
     tags: tuple[str, ...]
-    """Folded; a service must have all of them."""
+    """The required service tags, in lower case."""
     node_meta: tuple[tuple[str, str], ...]
-    """A node must have all of these."""
+    """The required node metadata."""
     near: bytes
     """The folded name of the node whose items are listed first; empty for the usual order."""
     wanted: Filter | None
-    """Applied to each item of the answer."""
+    """The filter expression, which is applied to each item of the response."""
 
     def takes(self, node: Node | None) -> bool:
-        """Whether a node has the metadata that was asked for."""
+        """Whether a node has the requested metadata."""
         return not self.node_meta or (node is not None and set(self.node_meta) <= set(node.meta))
 
 
 class Kind(NamedTuple):
-    """One kind of read, and its route."""
+    """The declaration of one catalog read and its route."""
 
     path: str
-    """One with a slash at its end is followed by a name."""
+    """A path with a trailing slash is followed by a name."""
     summary: str
     answer: Callable[[Registry, Asked], Items]
     item: Field
-    """What a filter is held against."""
+    """The schema that filter expressions are evaluated against."""
     index_of: Callable[[Registry, Asked], int]
     watch: Callable[[Asked], bytes]
-    """Which index to wait for; empty: any."""
+    """Returns the name of the index to watch, or an empty name to watch all."""
     parameters: tuple[Parameter, ...]
-    """With ``CACHED``, as in Consul, the answer may be what this node has. Its store is kept up to date like
-    the cache of Consul's agents, so that ``Cache-Control`` is not looked at there either."""
+    """With ``_CACHED``, the response may come from this node's local state. Replication keeps that up
+    to date, like the cache of a Consul agent, so ``Cache-Control`` is ignored, as it is there.
+    """
     missing: str = ""
-    """What the name would be."""
+    """What the name in the path denotes, for the error message if it is missing."""
 
 
-# -- the kinds ------------------------------------------------------------------------------------
+# -- the reads ------------------------------------------------------------------------------------
 
 
 def _nodes(registry: Registry, asked: Asked) -> Items:
@@ -104,18 +105,18 @@ def _services(registry: Registry, asked: Asked) -> Items:
 
 
 def _names(registry: Registry, asked: Asked) -> Iterator[tuple[str, list[str]] | None]:
-    """Yield names with their tags, once all are known."""
+    """Yield each service name with its tags, after collecting all of them."""
     found: dict[str, dict[str, None]] = {}
-    fitting: dict[bytes, Node] = {}
+    matching: dict[bytes, Node] = {}
     for node in registry.each_node():
         if node is not None and asked.takes(node):
-            fitting[fold(node.name)] = node
+            matching[fold(node.name)] = node
         yield None
     for service in registry.each_service():
         yield None
         if service is None:
             continue
-        its_node = fitting.get(fold(service.node))
+        its_node = matching.get(fold(service.node))
         if its_node is None and asked.node_meta:
             continue
         # A hidden node does not hide the names of its services. A filter sees it without any data.
@@ -131,7 +132,7 @@ def _names(registry: Registry, asked: Asked) -> Iterator[tuple[str, list[str]] |
 def _instances(
     registry: Registry, asked: Asked, encode: Callable[[Instance, str], Any], *, checks: bool
 ) -> Items:
-    def fits(instance: Instance) -> bool:
+    def matches(instance: Instance) -> bool:
         return (
             asked.takes(instance.node)
             and (
@@ -141,7 +142,7 @@ def _instances(
         )
 
     return Items(
-        encode(instance, asked.datacenter) if instance is not None and fits(instance) else None
+        encode(instance, asked.datacenter) if instance is not None and matches(instance) else None
         for instance in registry.each_instance(asked.name, checks=checks)
     )
 
@@ -181,11 +182,11 @@ def _node_services(registry: Registry, asked: Asked) -> Items:
 
 
 def _checks(registry: Registry, asked: Asked, checks: Iterable[Check | None]) -> Items:
-    def fits(check: Check) -> bool:
+    def matches(check: Check) -> bool:
         return not asked.node_meta or asked.takes(registry.node(check.node))
 
     return Items(
-        check_json(check) if check is not None and fits(check) else None for check in checks
+        check_json(check) if check is not None and matches(check) else None for check in checks
     )
 
 
@@ -206,7 +207,7 @@ def _health_state(registry: Registry, asked: Asked) -> Items:
 
 
 def _nothing(_registry: Registry, _asked: Asked) -> Items:
-    """Services of Consul's mesh, of which there are none."""
+    """Return no items, because kvnode has no service mesh."""
     return Items(())
 
 
@@ -215,7 +216,7 @@ def _of(*tables: str) -> Callable[[Registry, Asked], int]:
 
 
 def _index_by_meta(*tables: str) -> Callable[[Registry, Asked], int]:
-    """Return the index of the last table, and of all of them when nodes are selected."""
+    """Use the index of the last table, or of all tables if the request filters by node metadata."""
 
     def index(registry: Registry, asked: Asked) -> int:
         return registry.index(*(tables if asked.node_meta else tables[-1:]))
@@ -232,7 +233,7 @@ def _health_index(registry: Registry, asked: Asked) -> int:
 
 
 def _absent_index(registry: Registry, _asked: Asked) -> int:
-    """The index of a read of a service that there is not."""
+    """Return the index of a query for a service that does not exist."""
     return registry.index(EXTINCTION_INDEX) or registry.index(NODE_INDEX, SERVICE_INDEX)
 
 
@@ -266,12 +267,12 @@ def _on_any(_asked: Asked) -> bytes:
 _NODE, _SERVICE = "node name", "service name"
 _CACHED: Final = Parameter(
     "cached",
-    "The node may answer from its own state; Age says for how many seconds it has heard no leader.",
+    "Read this node's local state. The Age header gives the seconds since it last heard from the leader.",
     FLAG,
 )
-_PASSING: Final = Parameter("passing", "Only instances all of whose checks are passing.", FLAG)
-_TAG: Final = Parameter("tag", "Only instances with this tag, in any case; may be repeated.")
-_META: Final = Parameter("node-meta", "Only nodes with this metadata, key:value; may be repeated.")
+_PASSING: Final = Parameter("passing", "Only instances whose checks are all passing.", FLAG)
+_TAG: Final = Parameter("tag", "Only instances with this tag (case-insensitive). May be repeated.")
+_META: Final = Parameter("node-meta", "Only nodes with this metadata (key:value). May be repeated.")
 _NEAR: Final = Parameter(
     "near",
     "List this node first; `_agent` is the node that responds. The others are not sorted by distance.",
@@ -284,12 +285,12 @@ _INSTANCES: Final = (_TAG, *_NODES)
 KINDS: Final = (
     Kind("/v1/catalog/nodes", "List the nodes",
          _nodes, NODE, _of(NODE_INDEX), _on(NODE_INDEX), _NODES),
-    Kind("/v1/catalog/services", "List the names of services, with their tags",
+    Kind("/v1/catalog/services", "List the service names with their tags",
          _services, INSTANCE, _index_by_meta(NODE_INDEX, SERVICE_INDEX), _on(SERVICE_INDEX),
          (_META, *_ANY, _CACHED)),
     Kind("/v1/catalog/service/", "List a service's instances",
          _service, INSTANCE, _service_index, _on_service, (*_INSTANCES, _CACHED), _SERVICE),
-    Kind("/v1/catalog/connect/", "Services of Consul's mesh: there are none",
+    Kind("/v1/catalog/connect/", "List mesh-capable instances (always empty)",
          _nothing, INSTANCE, _absent_index, _on_any, _INSTANCES, _SERVICE),
     Kind("/v1/catalog/node/", "Read a node with its services",
          _node, SERVICE, _node_index, _on_any, _ANY, _NODE),
@@ -304,16 +305,16 @@ KINDS: Final = (
     Kind("/v1/health/service/", "List a service's instances with their checks",
          _health_service, HEALTH, _health_index, _on_service, (_PASSING, *_INSTANCES, _CACHED),
          _SERVICE),
-    Kind("/v1/health/connect/", "Services of Consul's mesh: there are none",
+    Kind("/v1/health/connect/", "List mesh-capable instances with their checks (always empty)",
          _nothing, HEALTH, _absent_index, _on_any, (_PASSING, *_INSTANCES), _SERVICE),
 )  # fmt: skip
 
 
-# -- running --------------------------------------------------------------------------------------
+# -- handlers -------------------------------------------------------------------------------------
 
 
 class CatalogRoutes:
-    """The handlers."""
+    """The handlers for catalog and health reads."""
 
     def __init__(self, settings: HttpSettings, shared: Shared) -> None:
         self._datacenter = settings.datacenter
@@ -321,7 +322,7 @@ class CatalogRoutes:
         self._shared = shared
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the catalog and health routes."""
         return (
             Route(
                 "GET",
@@ -346,19 +347,19 @@ class CatalogRoutes:
         )
 
     def datacenters(self, request: Request) -> Response:
-        """List the one datacenter."""
+        """List the datacenters. There is always exactly one."""
         request.options.judged()
         return json_answer([self._datacenter])
 
     def read(self, kind: Kind, request: Request) -> Read:
-        """Answer one kind of read."""
+        """Parse a catalog request and return its read operation."""
         options, name = request.options.judged(), request.rest
         if kind.missing and not name:
             raise Refusal(400, f"Missing {kind.missing}")
         expression = options.first("filter")
         wanted = parse_filter(expression, kind.item) if expression else None
-        if options.first("peer"):  # there is no cluster peering, so nothing came from one
-            name, wanted = _NOBODY, lambda _item: False
+        if options.first("peer"):  # there is no cluster peering, so nothing is imported
+            name, wanted = _NO_SUCH_NAME, lambda _item: False
         if _is_cached(kind, options):
             options = options._replace(consistency=Consistency.STALE, effective=b"stale")
         passing = options.first("passing") if kind.answer is _health_service else None
@@ -380,30 +381,32 @@ class CatalogRoutes:
             key = kind.watch(asked)
             has_news = partial(self._has_news, asked, options.index)
             watch = Watch(REGISTRY, key, not key, has_news, patient=True)
-        return Read(options, partial(self._look, asked), watch)
+        return Read(options, partial(self._listing, asked), watch)
 
     def _has_news(self, asked: Asked, index: int, store: ReadableStore, _: object) -> bool:
         return self._index(asked, store) > index
 
     def _index(self, asked: Asked, store: ReadableStore) -> int:
-        """Return the read's index; it is looked for once in each state, however many wait for it to rise."""
-        question = (asked.kind.index_of, asked.name, asked.node_meta)
-        index: int | None = self._shared.find(store.moment, question)
+        """Return the read's index. It is computed once per store state and shared by all waiting
+        queries.
+        """
+        cache_key = (asked.kind.index_of, asked.name, asked.node_meta)
+        index: int | None = self._shared.find(store.moment, cache_key)
         if index is None:
             index = asked.kind.index_of(store.registry(), asked)
-            self._shared.keep(store.moment, question, index, 0)
+            self._shared.keep(store.moment, cache_key, index, 0)
         return index
 
-    def _look(
+    def _listing(
         self, asked: Asked, _store: ReadableStore, view: ReadView, options: Options
     ) -> Listing:
         filtered = (options.first("filter"), options.first("peer"))
-        question = (asked.kind.answer, asked[1:-1], filtered)
+        cache_key = (asked.kind.answer, asked[1:-1], filtered)
         head = JSON_TYPE
         if options.consistency is Consistency.STALE and _is_cached(asked.kind, options):
             head += b"X-Cache: HIT\r\nAge: %d\r\n" % (view.last_contact_ms // 1000)
         return Listing(
-            Document(question, partial(_read, asked), options.pretty, _moment),
+            Document(cache_key, partial(_read, asked), options.pretty, _moment),
             lambda listed: Found(listed.index, listed.body, head),
         )
 
@@ -433,8 +436,8 @@ def _is_cached(kind: Kind, options: Options) -> bool:
     return _CACHED in kind.parameters and "cached" in options.values
 
 
-_NOBODY: Final = b"\0"
-"""No node, service or state is called so."""
+_NO_SUCH_NAME: Final = b"\0"
+"""A name that no node, service or check state can have."""
 
 
 def _meta_pair(item: str) -> tuple[str, str]:

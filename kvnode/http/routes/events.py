@@ -1,11 +1,11 @@
-"""``/v1/event``: fire an event, list the newest ones, wait for more.
+"""``/v1/event``: fire, list and watch user events.
 
-In Consul an event spreads by gossip, best effort. Here it is an entry of the log: every node keeps the
-newest 256 in one order, so that nobody who watches misses one, and they survive a restart. Its ``LTime`` is
-its index.
+Consul spreads events by best-effort gossip. Here an event is a log entry, so every node retains the
+newest 256 in the same order, watchers do not miss any, and they survive a restart. An event's ``LTime``
+is its index.
 
-``X-Consul-Index`` of a list is no index at all, but made from the last event's id as Consul makes it: its
-watchers look for the event that they saw last by this very number.
+The ``X-Consul-Index`` of the list is not a Raft index. It is derived from the last event's ID, as in
+Consul, whose watchers use this number to find the last event that they saw.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
 STEPS_AT_ONCE: Final = 1000
-"""Events, services and matches that are looked at to find out whether a watcher has news."""
+"""The number of events, services and matches that are examined synchronously to check a watcher."""
 _STEP_COST: Final = 2000
 """The matching cost that counts as one step, in the unit of ``limits.MATCH_COST``."""
 _COMPILE_COST: Final = 100
@@ -46,31 +46,31 @@ _NO_EVENT: Final = 1
 """The index of an empty list."""
 
 _FILTERS: Final = (
-    Parameter("node", "Regular expression (RE2): for nodes of such names."),
-    Parameter("service", "For nodes with such a service."),
-    Parameter("tag", "For services with such a tag; needs service."),
+    Parameter("node", "Target nodes whose name matches this RE2 expression."),
+    Parameter("service", "Target nodes with a service whose name matches this RE2 expression."),
+    Parameter("tag", "Require a service tag that matches this RE2 expression. Needs `service`."),
 )
 
 
 class EventRoutes:
-    """The handlers."""
+    """The handlers for user events."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
         self._listed: dict[tuple[str, str, str], int] = {}
-        """The index of the last list, by who saw it, the name asked for, and ``_Wanted.newest``."""
+        """The index of the last list, by viewer, requested name and ``_EventQuery.newest``."""
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the event routes."""
         lists = (
-            Parameter("name", "Only events of this name."),
+            Parameter("name", "Only events with this name."),
             *[
                 Parameter(one.name, "No effect, as in Consul; it applies when an event is fired.")
                 for one in _FILTERS
             ],
             Parameter(
                 "index",
-                "Block until the answer is another one than this X-Consul-Index stands for.",
+                "Blocking query: wait until X-Consul-Index differs from this value.",
                 INTEGER,
             ),
             WAIT,
@@ -84,14 +84,14 @@ class EventRoutes:
         )
 
     def fire(self, request: Request) -> Write:
-        """Fire an event, for all nodes or some."""
+        """Fire an event for all nodes, or for those that match the filters."""
         options, body = request.options, request.body
         event_bytes_max = self._settings.event_bytes_max
         name = request.name
         if not name:
             raise Refusal(400, "Missing name")
         filters = node, service, tag = [options.first(filter_.name) or "" for filter_ in _FILTERS]
-        _judge_filters(node, service, tag)
+        _validate_filters(node, service, tag)
         size = len(body) + sum(len(part.encode("utf-8", "replace")) for part in (name, *filters))
         if size > event_bytes_max:
             raise Refusal(
@@ -104,48 +104,49 @@ class EventRoutes:
         return Write(command, lambda _result: json_answer(document))
 
     def recent(self, request: Request) -> Read:
-        """List the newest events that are meant for this node."""
+        """List the recent events that target this node."""
         options = request.options.judged()
         name = options.first("name") or ""
 
-        def look(store: ReadableStore, *_: object) -> Listing:
-            wanted = self._wanted(name, store)
+        def read(store: ReadableStore, *_: object) -> Listing:
+            query = self._query(name, store)
 
             def answer(listed: Listed) -> Found:
                 if len(self._listed) >= _LISTED_MAX:
                     self._listed.clear()
-                self._listed[store.viewer, name, wanted.newest] = listed.index
+                self._listed[store.viewer, name, query.newest] = listed.index
                 return Found(listed.index, listed.body)
 
-            return Listing(wanted, answer)
+            return Listing(query, answer)
 
         def has_news(store: ReadableStore, _: object) -> bool:
-            wanted = self._wanted(name, store)
-            index = wanted.index_at_once(store)
+            query = self._query(name, store)
+            index = query.index_at_once(store)
             if index is None:
-                # The last list says it. Without one this is answered, news or not, and the next one waits.
-                index = self._listed.get((store.viewer, name, wanted.newest))
+                # Use the index of the last list. If there is none, respond now; the next query will
+                # block.
+                index = self._listed.get((store.viewer, name, query.newest))
             return index != options.index
 
-        # Indexes of events do not rise, so any change is worth a look.
+        # Event indexes are not monotonic, so every change must be checked.
         watch = Watch(EVENTS, b"", True, has_news, patient=True) if options.index else None
-        return Read(options, look, watch)
+        return Read(options, read, watch)
 
-    def _wanted(self, name: str, store: ReadableStore) -> _Wanted:
+    def _query(self, name: str, store: ReadableStore) -> _EventQuery:
         events = [event for event in store.events() if not name or event.name == name]
-        return _Wanted(self._settings.node_name, tuple(events))
+        return _EventQuery(self._settings.node_name, tuple(events))
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
-    """Those of some events that are meant for a node, see ``lists.Question``."""
+class _EventQuery:
+    """The list query that selects the events that target a node."""
 
     node: str
     events: tuple[Event, ...]
 
     @property
     def newest(self) -> str:
-        """The id of the last one, whoever it is meant for."""
+        """The ID of the newest event, whichever nodes it targets."""
         return self.events[-1].event_id if self.events else ""
 
     def moment(self, store: ReadableStore) -> Moment:
@@ -153,11 +154,11 @@ class _Wanted:
         return Moment(max([store.registry().newest_index(), *fired]), store.viewer, "events")
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
-        body = Body(sys.maxsize, ARRAY, "")  # events have bounds of their own
+        body = Body(sys.maxsize, ARRAY, "")  # the number and size of events are already limited
 
         def steps() -> Steps[int]:
             index = _NO_EVENT
-            for event in _meant(self.events, self.node, unfiltered_registry(view)):
+            for event in _targeting(self.events, self.node, unfiltered_registry(view)):
                 if event is not None:
                     body.add(dump_json(_document(event[:6], event.fired_at)))
                     index = _index(event)
@@ -167,9 +168,9 @@ class _Wanted:
         return body, steps()
 
     def index_at_once(self, store: ReadableStore) -> int | None:
-        """Return the index of the list; None: it takes too long to find out."""
+        """Return the index of the list, or None if computing it takes too many steps."""
         with closing(store.view()) as view:
-            steps = _meant(reversed(self.events), self.node, unfiltered_registry(view))
+            steps = _targeting(reversed(self.events), self.node, unfiltered_registry(view))
             for number, event in enumerate(steps):
                 if event is not None:
                     return _index(event)
@@ -178,7 +179,7 @@ class _Wanted:
         return _NO_EVENT
 
 
-def _judge_filters(node: str, service: str, tag: str) -> None:
+def _validate_filters(node: str, service: str, tag: str) -> None:
     """Reject filters that are not valid RE2 regular expressions, or that are too expensive."""
     if tag and not service:
         raise Refusal(500, "Cannot provide tag filter without service filter")
@@ -204,20 +205,20 @@ def _document(parts: tuple[str, str, bytes, str, str, str], fired_at: int) -> di
     }
 
 
-def _meant(events: Iterable[Event], node: str, registry: Registry) -> Iterator[Event | None]:
-    """Yield what is meant for a node, by its name and by its services, and None where others may run."""
+def _targeting(events: Iterable[Event], node: str, registry: Registry) -> Iterator[Event | None]:
+    """Yield the events whose filters match a node, and None at points where the work may pause."""
     services: dict[str, set[str]] | None = None
-    fits = {("", ""): True}
+    matches = {("", ""): True}
     for event in events:
         if event.node_filter and not (yield from _search(event.node_filter, node)):
             yield None
             continue
         filters = (event.service_filter, event.tag_filter) if event.service_filter else ("", "")
-        if filters not in fits:
+        if filters not in matches:
             if services is None:
                 services = yield from _services(node, registry)
-            fits[filters] = yield from _any_fits(services, *filters)
-        yield event if fits[filters] else None
+            matches[filters] = yield from _any_matches(services, *filters)
+        yield event if matches[filters] else None
 
 
 def _services(node: str, registry: Registry) -> Steps[dict[str, set[str]]]:
@@ -230,8 +231,10 @@ def _services(node: str, registry: Registry) -> Steps[dict[str, set[str]]]:
     return found
 
 
-def _any_fits(services: dict[str, set[str]], service: str, tag: str) -> Steps[bool]:
-    """Whether there is such a service with such a tag."""
+def _any_matches(
+    services: dict[str, set[str]], service: str, tag: str
+) -> Steps[bool]:
+    """Whether a service matches the ``service`` pattern and has a tag that matches the ``tag`` pattern."""
     for name, tags in services.items():
         yield
         if not (yield from _search(service, name)):
@@ -256,6 +259,6 @@ def _search(source: str, value: str) -> Steps[bool]:
 
 
 def _index(event: Event) -> int:
-    """Return Consul's number for a list that ends with an event."""
+    """Return Consul's ``X-Consul-Index`` for a list that ends with ``event``."""
     digits = uuid.UUID(event.event_id).hex
     return (int(digits[:16], 16) ^ int(digits[16:], 16)) or 1

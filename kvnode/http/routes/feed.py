@@ -1,26 +1,29 @@
-"""The change feed, ``GET /v1/watch/<prefix>``: every change, in order, once, as server-sent events.
+"""The change feed, ``GET /v1/watch/<prefix>``: every change, in order, exactly once, as server-sent
+events.
 
 How it works
 ------------
-A feed is a position in the store's window of changes (``kvnode.store.commands.history``) and nothing
-else: what it has to tell is read from there when its client has taken what came before. So a slow reader
-holds no queue; it falls back, and when the window has moved on past it, it is told so and cut. Any node
-holds the same window, and a position is an index of the log: a reader may go on anywhere.
+A feed is only a position in the store's history (``kvnode.store.commands.history``). It reads the next
+changes once its client has consumed the previous ones, so a slow client has no queue. If the history is
+compacted past its position, it gets a ``compacted`` event and the stream ends. All nodes retain the
+same history and a position is a log index, so a client can resume on any node.
 
-A feed that has told everything parks on its prefix like a blocking query (``replica.watches``): changes
-elsewhere do not touch it. Feeds of the same prefix that are woken together share what was read and
-encoded. Before each read a feed stands in one queue with all others, of which a few go on in a turn of the
-loop, for a few milliseconds, so that others run between (RC-69). Only what is committed and applied is in the
-window, so nothing is told that could be taken back.
+A feed that has caught up watches its prefix like a blocking query (``replica.watches``), so other
+changes do not wake it. Feeds on the same prefix that wake together share the encoded changes. Before
+each read, a feed waits in a common queue, from which a few feeds resume per event-loop iteration within
+a time budget (RC-69). The history holds only committed and applied changes, so no event is ever rolled
+back.
 
-What is told
-------------
-``id`` is the index; ``INDEX.N`` after the N-th of several changes of one entry, so that a reader that goes
-on from there neither loses nor doubles one. The last one has the plain index. A heartbeat is a comment with
-an id: it moves the position on while nothing happens under the prefix, so that a quiet reader is not
-overtaken by the window. It is confirmed: everything that was acknowledged anywhere before has been told.
-When the node becomes isolated (``replica.isolation``), every feed gets a ``no leader`` heartbeat immediately,
-and further ones at short intervals, so that its client can move to another node.
+Event IDs and heartbeats
+------------------------
+An event's ``id`` is its index. If a log entry has several changes, the N-th has the ID ``INDEX.N`` and
+the last has the plain index, so a client that resumes neither misses nor repeats one.
+
+A heartbeat is a comment with an ID. It advances the client's position while nothing changes under the
+prefix, so that an idle client does not fall behind the history. It also confirms that every write
+acknowledged earlier, on any node, has been sent. When the node becomes isolated
+(``replica.isolation``), every feed gets a ``no leader`` heartbeat immediately, and further ones at
+short intervals, so that its client can move to another node.
 """
 
 from __future__ import annotations
@@ -57,29 +60,31 @@ from kvnode.store.encoding.records import decode_key
 from kvnode.store.readable import ReadableStore
 
 _PARAMETERS: Final = (
-    Parameter("index", "Go on behind this index; absent: from now on.", NUMBER),
-    Parameter("initial", "First everything that there is, as events named entry.", FLAG),
-    Parameter("stale", "Begin at this node's own state, with or without a leader.", FLAG),
-    Parameter("consistent", "As strong as the default.", FLAG),
+    Parameter(
+        "index", "Send the changes after this index. By default, only new changes are sent.", NUMBER
+    ),
+    Parameter("initial", "First send all existing keys as `entry` events.", FLAG),
+    Parameter("stale", "Start from this node's local state. Works without a leader.", FLAG),
+    Parameter("consistent", "Confirm leadership with a quorum before the feed starts.", FLAG),
     DC,
     Parameter(
         "Last-Event-ID",
-        "The id of the last event that was received; wins over index and initial.",
+        "Resume after the event with this ID. Overrides index and initial.",
         {"type": "string", "pattern": "^[0-9]+(\\.[0-9]+)?$"},
         "header",
     ),
 )
 _ROWS_MAX: Final = 256
 _BYTES_MAX: Final = 64 * 1024
-"""Read from the window at a time. One large change can make it more."""
+"""The amount of history that is read at a time. One large change can exceed it."""
 _CHUNK_BYTES: Final = 256 * 1024
-"""The most that is handed to the socket at a time."""
+"""The maximum size of one write to the socket."""
 _SHARED_MAX: Final = 64
-"""Parts of the window that are remembered, encoded, for feeds that read the same."""
+"""The number of encoded history parts that are cached for other feeds at the same position."""
 RESUMED_AT_ONCE: Final = 32
-"""Feeds that go on in one turn of the loop."""
+"""The number of feeds that resume per event-loop iteration."""
 _CONFIRM_S: Final = 1.0
-"""Heartbeats within so long share one confirmation."""
+"""Heartbeats within this interval share one leadership confirmation."""
 _ISOLATED_HEARTBEAT_S: Final = 2.0
 """The heartbeat interval of an isolated node."""
 _NO_LEADER: Final = b"no leader: there may be more"
@@ -88,47 +93,47 @@ _INDEX_MAX: Final = (1 << 64) - 1
 
 
 class Point(NamedTuple):
-    """Where a reader goes on."""
+    """The point at which a client resumes, parsed from an event ID."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     told: int
-    """How many changes of this very index it has had; -1: all."""
+    """The number of changes at this index that the client has received, or -1 for all."""
 
     def position(self) -> Position:
-        """Where to begin to read: before the index, if some of its changes are still to be told."""
+        """Return the position to read from, which precedes the index if some of its changes are unsent."""
         return Position(self.index if self.told < 0 else self.index - 1, None)
 
 
-class Told(NamedTuple):
-    """One change, encoded but for its id."""
+class EncodedChange(NamedTuple):
+    """A change, encoded as an event without its ID."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     event: bytes
 
 
 class Part(NamedTuple):
-    """Part of the window, encoded."""
+    """An encoded part of the history."""
 
-    told: tuple[Told, ...]
+    told: tuple[EncodedChange, ...]
     position: Position
     complete: bool
     whole: bool
 
 
 class Feeds:
-    """``GET /v1/watch/<prefix>``, and what the feeds of one server share."""
+    """The handler for ``/v1/watch/``, and the state that all feeds of a server share."""
 
     def __init__(self, replica: ReplicaFacade, settings: HttpSettings) -> None:
         self.replica = replica
         self.settings = settings
         self.initials = asyncio.Semaphore(settings.feed_initials_max)
-        """Views of the whole state keep old files of the engine alive: few at a time."""
+        """Limits concurrent initial states, because each one pins old files of the storage engine."""
         self._shared: dict[tuple[Position, bytes, str], Part] = {}
         self._shared_at = -1
         self._woken: deque[tuple[asyncio.Future[bool], bool]] = deque()
-        """Feeds that may go on, in order."""
-        self._put_off: deque[tuple[asyncio.Future[bool], bool]] = deque()
-        """Those for which their turn had no time left: they come first."""
+        """The feeds that are ready to resume, in order."""
+        self._deferred: deque[tuple[asyncio.Future[bool], bool]] = deque()
+        """The feeds that resumed after the time budget was used up. They go first."""
         self._is_resuming = False
         self._share = Share(budget_table.FEED_S)
         self._confirming: asyncio.Future[bool] | None = None
@@ -137,13 +142,13 @@ class Feeds:
         """The wake-up callbacks of the feeds that wait for a change; the argument requests a heartbeat."""
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare it."""
+        """Return the change-feed route."""
         return (
             Route("GET", "/v1/watch/", self.handle, _PARAMETERS, namespaced=True, needs=by_data),
         )
 
     async def handle(self, request: Request) -> Stream:
-        """Follow every change under a prefix, in order, as server-sent events."""
+        """Stream every change under a prefix, in order, as server-sent events."""
         prefix, options = request.rest, request.options.judged()
         if len(prefix) > self.settings.key_bytes_max:
             raise Refusal(400, errors.key_too_long(len(prefix), self.settings))
@@ -156,10 +161,10 @@ class Feeds:
         return Stream(200, head, feed.chunks(), endless=True)
 
     def read(self, store: ReadableStore, since: Position, prefix: bytes) -> Part:
-        """Return what comes after a position, from the window or from whoever saw the same.
+        """Return the changes after a position, from the cache if another feed has just read them.
 
         Raises:
-            Compacted: The window does not reach back so far.
+            Compacted: The history does not reach back to the position.
         """
         if self._shared_at != store.data_index or len(self._shared) >= _SHARED_MAX:
             self._shared.clear()
@@ -167,40 +172,42 @@ class Feeds:
         known = self._shared.get((since, prefix, store.viewer))
         if known is None:
             changes = store.changes(since, prefix, rows_max=_ROWS_MAX, bytes_max=_BYTES_MAX)
-            told = tuple([Told(change.index, _change_event(change)) for change in changes.found])
+            told = tuple(
+                [EncodedChange(change.index, _change_event(change)) for change in changes.found]
+            )
             known = Part(told, changes.position, changes.complete, changes.whole)
             self._shared[since, prefix, store.viewer] = known
         return known
 
     def resume(self, woken: asyncio.Future[bool], beat: bool) -> None:
-        """Let a feed go on, once those before it have."""
+        """Queue a feed to be resumed. ``beat`` requests a heartbeat."""
         self._woken.append((woken, beat))
         self._resume_soon()
 
     async def wait_for_turn(self) -> None:
-        """Let the feeds that wait read first, and everything else run."""
+        """Yield to the other waiting feeds and to the event loop."""
         woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.resume(woken, False)
         await woken
         await self.wait_for_time()
 
     async def wait_for_time(self) -> None:
-        """A feed was resumed: return at once if this turn has time left, else in a later one."""
+        """Return immediately if the time budget allows, otherwise in a later event-loop iteration."""
         while not self._share.has_time():
             woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-            self._put_off.append((woken, False))
+            self._deferred.append((woken, False))
             self._resume_soon()
             await woken
 
     def _resume_soon(self) -> None:
-        if not self._is_resuming and (self._put_off or self._woken):
+        if not self._is_resuming and (self._deferred or self._woken):
             self._is_resuming = True
             asyncio.get_running_loop().call_soon(self._resume)
 
     def _resume(self) -> None:
         self._is_resuming = False
-        for _ in range(min(RESUMED_AT_ONCE, len(self._put_off) + len(self._woken))):
-            woken, beat = (self._put_off or self._woken).popleft()
+        for _ in range(min(RESUMED_AT_ONCE, len(self._deferred) + len(self._woken))):
+            woken, beat = (self._deferred or self._woken).popleft()
             if not woken.done():
                 woken.set_result(beat)
         self._resume_soon()
@@ -253,18 +260,18 @@ def _authorized_store(current: Callable[[], ReadableStore], prefix: bytes) -> Re
 
 
 def _parse_point(request: Request, options: Options) -> Point | None:
-    """Return where the client wants to go on; None: from now on."""
+    """Return the point at which the client wants to resume, or None to start now."""
     last_event_id = request.headers.get("Last-Event-ID", "")
     if last_event_id:
         point = parse_event_id(last_event_id)
         if point is None:
-            raise Refusal(400, "Invalid Last-Event-ID: an INDEX or INDEX.N is wanted")
+            raise Refusal(400, "Invalid Last-Event-ID: expected INDEX or INDEX.N")
         return point
     return None if options.first("index") is None else Point(options.index, -1)
 
 
 def parse_event_id(raw: str) -> Point | None:
-    """Return the point that an event's id names; None: it is none of ours."""
+    """Parse an event ID. Return None if it is malformed."""
     match = _ID.fullmatch(raw)
     if match is None or int(match[1]) > _INDEX_MAX:
         return None
@@ -275,7 +282,7 @@ def parse_event_id(raw: str) -> Point | None:
 
 
 class _Feed:
-    """One reader's place in the window."""
+    """One client's change feed."""
 
     def __init__(
         self, feeds: Feeds, store: Callable[[], ReadableStore], prefix: bytes, point: Point | None
@@ -285,18 +292,18 @@ class _Feed:
         self._prefix = prefix
         self._point = point
         self.position = Position(0, None)
-        self._entry = self._entry_told = 0
-        """The index whose changes are being told, and how many of them have been."""
-        self._held: tuple[Told, ...] = ()
-        """The change that was read last, until it is known whether its entry has another one to tell."""
+        self._entry = self._entry_sent = 0
+        """The index whose changes are being sent, and how many of them have been sent."""
+        self._held: tuple[EncodedChange, ...] = ()
+        """The last change read, which is held back until it is known whether its log entry has more."""
         self._wants_state = False
 
     async def open(self, options: Options) -> None:
-        """Find out where the feed begins.
+        """Determine the feed's starting position.
 
         Raises:
-            Compacted: The window does not reach back to where the reader was.
-            NotNow: There is no leader to say what is newest.
+            Compacted: The requested position is outside the history.
+            NotNow: No leader could confirm the latest index.
         """
         feeds, point = self._feeds, self._point
         self._wants_state = "initial" in options.values and point is None
@@ -307,20 +314,20 @@ class _Feed:
             return
         self.position = point.position()
         if point.told >= 0:
-            self._entry, self._entry_told = point.index, 0
+            self._entry, self._entry_sent = point.index, 0
         if point.index <= store.data_index:
             check_known(store.meta, self.position.index)
         elif options.consistency is not Consistency.STALE:
             raise Compacted(point.index, store.history_floor(), store.data_index)
-        # Else: a node that the client allows to be behind waits until it gets there.
+        # Otherwise the client allows a stale node, so the feed waits until this node reaches the index.
 
     # -- the stream -------------------------------------------------------------------------------
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
-        """Tell everything, for ever."""
+        """Yield the feed in chunks. It ends only with a ``compacted`` or ``cut`` event."""
         try:
-            async with aclosing(self._tell()) as telling:
-                async for data in telling:
+            async with aclosing(self._generate()) as events:
+                async for data in events:
                     for at in range(0, len(data), _CHUNK_BYTES):
                         yield data[at : at + _CHUNK_BYTES]
         except Compacted as error:
@@ -334,11 +341,11 @@ class _Feed:
         except (NotNow, PermissionDenied) as error:
             yield b"event: cut\ndata: %b\n\n" % dump_json({"Error": str(error)})
 
-    async def _tell(self) -> AsyncGenerator[bytes, None]:
+    async def _generate(self) -> AsyncGenerator[bytes, None]:
         feeds = self._feeds
         ready = False
         if self._wants_state:
-            async with feeds.initials, aclosing(self._tell_state()) as state:
+            async with feeds.initials, aclosing(self._initial_state()) as state:
                 async for data in state:
                     yield data
         else:
@@ -349,7 +356,7 @@ class _Feed:
             part = self._read()
             if part is None:
                 if beat == _NO_LEADER:
-                    yield b": %b\n\n" % beat  # without an id: the reader is ahead of this node
+                    yield b": %b\n\n" % beat  # no ID, because the client is ahead of this node
                 beat = await self._park()
                 continue
             data = b"".join(self._events(part))
@@ -367,11 +374,11 @@ class _Feed:
             beat = await self._park()
 
     def _begins_with_id(self) -> bool:
-        """A reader that goes on within an entry must not forget that it does."""
+        """Whether the start event has an ID. It must not replace an ID from the middle of a log entry."""
         return self._point is None or self._point.told < 0
 
     def _read(self) -> Part | None:
-        """Read on; None: this node is not even where the reader was."""
+        """Read the next changes, or return None if this node has not reached the feed's position."""
         store = self._store()
         if self.position.index > store.data_index:
             return None
@@ -388,9 +395,10 @@ class _Feed:
         return b"event: %b\n%bdata: %b\n\n" % (name, head, dump_json(document))
 
     def _events(self, part: Part) -> Iterator[bytes]:
-        """Give each change its id, and leave out what the reader has had.
+        """Yield each change with its ID, skipping those that the client has already received.
 
-        An id must not say that its entry did more: that may be hidden from the reader.
+        An ID must not reveal that the log entry has more changes, because ACLs may hide those from the
+        client.
         """
         point = self._point
         skip = point.told if point is not None and point.told >= 0 else 0
@@ -399,21 +407,21 @@ class _Feed:
         self._held = told[-1:] if is_open else ()
         for number, (index, event) in enumerate(told[:-1] if is_open else told, 1):
             if index != self._entry:
-                self._entry, self._entry_told = index, 0
-            self._entry_told += 1
-            if point is not None and index == point.index and self._entry_told <= skip:
+                self._entry, self._entry_sent = index, 0
+            self._entry_sent += 1
+            if point is not None and index == point.index and self._entry_sent <= skip:
                 continue
             if number == len(told) or told[number].index != index:
                 yield b"id: %d\n%b" % (index, event)
             else:
-                yield b"id: %d.%d\n%b" % (index, self._entry_told, event)
+                yield b"id: %d.%d\n%b" % (index, self._entry_sent, event)
 
-    async def _tell_state(self) -> AsyncGenerator[bytes, None]:
-        """Tell what there is, as of one moment; the changes after it come next.
+    async def _initial_state(self) -> AsyncGenerator[bytes, None]:
+        """Yield all existing keys from one consistent view, and position the feed at that view's index.
 
         Raises:
-            NotNow: The reader took too long.
-            Compacted: The state was replaced meanwhile.
+            NotNow: The client took longer than ``feed_initial_s``.
+            Compacted: A snapshot replaced the state in the meantime.
         """
         store = self._store()
         time = asyncio.get_running_loop().time
@@ -433,7 +441,7 @@ class _Feed:
         try:
             yield self._notice(b"start", with_id=False)
             for step, _ in enumerate(view.walk(self._prefix, visit), 1):
-                # A step may find nothing to tell: a tombstone, for one.
+                # A step may produce no event, for example at a tombstone.
                 if size >= _BYTES_MAX or step % _ROWS_MAX == 0:
                     data = b"".join(gathered)
                     gathered.clear()
@@ -441,20 +449,24 @@ class _Feed:
                     yield data
                     await self._feeds.wait_for_turn()
                     if time() > deadline:
-                        raise NotNow(f"the state was not taken within {limit_s:g} s")
+                        raise NotNow(
+                            f"the client did not read the initial state within {limit_s:g} s"
+                        )
             yield b"".join(gathered)
         except InvariantBroken:
-            # The engine was swapped for a snapshot's meanwhile.
+            # A snapshot has replaced the storage engine.
             newest = store.data_index
             raise Compacted(self.position.index, newest, newest) from None
         finally:
             view.close()
 
     async def _park(self) -> bytes:
-        """Wait for a change under the prefix, or for the next heartbeat; return its text if it is."""
+        """Wait for a change under the prefix or for a heartbeat. Return the heartbeat's text, if it is
+        one.
+        """
         feeds = self._feeds
         if feeds.replica.store.data_index > self.position.index:
-            # Applied while its client took what was read last: no watcher would be told of that.
+            # Entries were applied while the client was reading, and a new watcher would miss them.
             await feeds.wait_for_turn()
             return b""
         watches = feeds.replica.watches
@@ -463,8 +475,8 @@ class _Feed:
         is_parked = True
 
         def wake(beat: bool) -> None:
-            # Parked until now, so nothing under the prefix was missed up to here. Once only: the position
-            # must not move past what changes until its turn comes.
+            # The feed was watching until now, so it has missed nothing up to this index. Advance only
+            # once, because the position must not skip changes that happen before the feed resumes.
             nonlocal is_parked
             if not is_parked:
                 return
@@ -486,7 +498,7 @@ class _Feed:
             await feeds.wait_for_time()
             return b""
         is_confirmed = await feeds.confirm()
-        await feeds.wait_for_turn()  # all that waited for the confirmation come at once
+        await feeds.wait_for_turn()  # all feeds that waited for the confirmation wake together
         return b"up to date" if is_confirmed else _NO_LEADER
 
 

@@ -1,15 +1,14 @@
-"""The probes' routes. Each says which check failed, in a sentence.
+"""The health probes. Each response lists the checks and explains any failure.
 
-- ``live``: the loop turns. That this answer was written proves it. Never depends on a quorum: a
-  restart does not bring one back.
-- ``startup``: the node is through with opening its data. Waiting for others to form or to join a
-  cluster is no reason to start it again.
-- ``leader``: it leads, and a majority confirmed that after the question came. For load balancers outside
-  Kubernetes that send everything to the leader; no probe of a container.
-- ``ready``: it may be sent requests: it runs, it knows a leader or lost it only a moment ago (an
-  election must not empty the Service), it has applied what was committed when it came, and it has not
-  fallen behind since without getting nearer. ``/health`` alone, which load balancers know from etcd, is
-  the same.
+- ``live``: the event loop is running, which the response itself proves. This never depends on a quorum,
+  because restarting a node does not restore one.
+- ``startup``: the node has opened its data. Waiting to bootstrap or join a cluster does not fail this
+  probe, because a restart would not help.
+- ``leader``: the node is the leader, and a quorum confirmed that after the request arrived. This is for load
+  balancers that send all traffic to the leader, not for container probes.
+- ``ready``: the node can serve requests. It is running; it knows a leader or lost it only recently (an
+  election must not empty the Service); it has applied everything that was committed when it started; and it
+  is not lagging without catching up. ``/health``, the path that etcd uses, is an alias.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ from kvnode.replica.facade import Status
 from kvnode.replica.futures import catch_up
 
 CONFIRM_S = 2.0
-"""How long ``leader`` waits for a majority."""
+"""How long the ``leader`` probe waits for a quorum."""
 
 
-_WORDS = {True: "ok  ", False: "FAIL", None: "note"}
+_LABELS = {True: "ok  ", False: "FAIL", None: "note"}
 
 
 class Check(NamedTuple):
@@ -40,12 +39,12 @@ class Check(NamedTuple):
 
     name: str
     passed: bool | None
-    """None: a note, which decides nothing."""
+    """None marks a note, which does not affect the result."""
     detail: str
 
 
 class HealthRoutes:
-    """The four handlers."""
+    """The handlers for the health probes."""
 
     def __init__(self, context: HttpContext) -> None:
         self._replica = context.replica
@@ -53,7 +52,7 @@ class HealthRoutes:
         self._leader_grace_ms = context.settings.ready_leader_grace_s * 1000
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the health routes."""
         return (
             Route("GET", "/health", self.ready, needs=anybody),
             Route("GET", "/health/live", self.live, needs=anybody),
@@ -63,33 +62,35 @@ class HealthRoutes:
         )
 
     def live(self, request: Request) -> Response:
-        """Say whether the event loop turns."""
+        """Liveness probe: check that the event loop is running."""
         return LIVE
 
     def startup(self, request: Request) -> Response:
-        """Say whether the node has opened its data."""
+        """Startup probe: check that the node has opened its data."""
         status = self._replica.status()
         check = _running(status)._replace(name="started", passed=status.state != "starting")
         return _report("started", [check])
 
     def ready(self, request: Request) -> Response:
-        """Say whether the node may be sent requests."""
+        """Readiness probe: check that the node can serve requests."""
         status = self._replica.status()
         checks = [_running(status), self._leader(status), _caught_up(status)]
         checks += [Check(name, None, detail) for name, detail in self._notes().items()]
         return _report("ready", checks)
 
     async def leader(self, request: Request) -> Response:
-        """Say whether the node leads."""
+        """Check that this node is the leader."""
         check = self._leads()
         if check.passed:
             try:
                 async with asyncio.timeout(CONFIRM_S):
                     await catch_up(self._replica)
             except TimeoutError:
-                check = Check("leader", False, f"no majority confirmed it within {CONFIRM_S:g} s")
+                check = Check(
+                    "leader", False, f"no quorum confirmed the leadership within {CONFIRM_S:g} s"
+                )
             except KvnodeError as error:
-                check = Check("leader", False, f"no majority confirmed it: {error}")
+                check = Check("leader", False, f"no quorum confirmed the leadership: {error}")
             else:
                 check = self._leads()
         return _report("leading", [check])
@@ -99,13 +100,13 @@ class HealthRoutes:
         if status.state != "running":
             return _running(status)
         if status.role is Role.LEADER:
-            return Check("leader", True, f"{status.name} leads term {status.term}")
+            return Check("leader", True, f"{status.name} is the leader of term {status.term}")
         name = status.leader_name or status.leader_id
-        return Check("leader", False, f"{name} leads" if name else "no leader is known")
+        return Check("leader", False, f"{name} is the leader" if name else "no leader is known")
 
     def _leader(self, status: Status) -> Check:
         if status.leader_id is not None:
-            return Check("leader", True, f"{status.leader_name or status.leader_id} leads")
+            return Check("leader", True, f"{status.leader_name or status.leader_id} is the leader")
         lost = f"no leader known for {status.leader_lost_ms / 1000:.1f} s"
         recent = status.leader_lost_ms < self._leader_grace_ms and status.catch_up_index > 0
         return Check("leader", recent, lost)
@@ -118,19 +119,19 @@ def _running(status: Status) -> Check:
 
 def _caught_up(status: Status) -> Check:
     if not status.catch_up_index:
-        return Check("applied", False, "no leader has been heard since the start")
+        return Check("applied", False, "no contact with a leader since startup")
     if status.behind:
         return Check("applied", False, status.behind)
-    detail = f"at index {status.applied_index}; ready from {status.catch_up_index} on"
+    detail = f"at index {status.applied_index}; readiness requires index {status.catch_up_index}"
     return Check("applied", status.applied_index >= status.catch_up_index, detail)
 
 
 def _report(word: str, checks: list[Check]) -> Response:
-    """Say ``word`` or ``not word``, then one line per check."""
+    """Build a probe's response: ``word`` or ``not word``, followed by one line per check."""
     failed = [check for check in checks if check.passed is False]
     first = f"not {word}: {', '.join(check.name for check in failed)}" if failed else word
     lines = [first]
-    lines += [f"{_WORDS[check.passed]} {check.name}: {check.detail}" for check in checks]
+    lines += [f"{_LABELS[check.passed]} {check.name}: {check.detail}" for check in checks]
     body = "\n".join(lines) + "\n"
     head = TEXT_TYPE + b"Cache-Control: no-store\r\n"
     if failed:
@@ -138,4 +139,4 @@ def _report(word: str, checks: list[Check]) -> Response:
     return Response(200, head, body.encode())
 
 
-LIVE: Final = _report("live", [Check("loop", True, "the event loop turns")])
+LIVE: Final = _report("live", [Check("loop", True, "the event loop is running")])

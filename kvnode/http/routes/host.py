@@ -1,7 +1,7 @@
-"""Facts about the machine for ``/v1/agent/host``, read from the kernel's own files.
+"""Collects host information for ``/v1/agent/host`` from the kernel's files.
 
-The members are those of Consul's answer that Linux shows; what a machine does not show is left out, and
-named under ``Errors``.
+The fields are those of Consul's response that Linux provides. A section that cannot be read is null and
+is listed under ``Errors``.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _NUMBERS = frozenset({"mhz", "stepping", "cacheSize"})
 
 
 def collect() -> dict[str, Any]:
-    """Read everything; takes well under a millisecond."""
+    """Return the host information. This takes well under a millisecond."""
     failed: list[str] = []
     document: dict[str, Any] = {}
     for name, read in (("Memory", _memory), ("CPU", _cpus), ("Host", _host), ("Disk", _disk)):

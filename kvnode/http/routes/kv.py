@@ -1,11 +1,10 @@
-"""The KV routes, ``/v1/kv/…`` and ``/kv/…``, as plain functions.
+"""The KV routes, ``/v1/kv/…`` and ``/kv/…``.
 
-``parse`` turns a request into what it asks for. There is no task, no future and no server library in here, so
-that both shells (``app`` and ``fast``) share every word of it.
+``parse`` turns a request into an operation. This module uses no task, future or server library, so the
+fast path and the aiohttp server share all of it.
 
-The two styles: ``/v1/kv`` is Consul's, ``/kv`` is for people: the body is the value, the
-answer is the value, and the status says the rest. What Consul does not have is in
-``extensions``.
+``/v1/kv`` is Consul's API. ``/kv`` is a simpler one for use with curl: request and response bodies are
+the raw value, and the status reports the outcome. The features that Consul lacks are in ``kv_extra``.
 """
 
 from __future__ import annotations
@@ -69,64 +68,73 @@ _RAW_TYPE: Final = (
     b"Content-Type: text/plain\r\nX-Content-Type-Options: nosniff\r\n"
     b"Content-Security-Policy: sandbox\r\n"
 )
-"""A stored page must not run as one."""
+"""The headers of a raw value, which keep a browser from executing stored HTML."""
 _DENIED_HEAD: Final = b"X-Kvnode-Denied: prefix\r\n"
 """Marks a list that is empty because of the token's rules. Consul's clients expect 404 or 200, not 403."""
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 _OWN_WRITE_HEAD: Final = TEXT_TYPE + b"X-Kvnode-Index: %d\r\n"
 _PLAIN: Final = {query: parse_options(query) for query in (b"", b"consistent", b"stale")}
-"""Queries that say nothing of what is read."""
+"""The pre-parsed query strings that select at most a consistency mode."""
 _MISSING_KEY: Final = "Missing key name"
 _NOT_HELD: Final = "not released: this session does not hold the key"
 _NOT_LOCKED: Final = "not locked: another session holds the key, or its lock-delay has not passed"
 
-# -- what the routes take -------------------------------------------------------------------------
+# -- parameters -----------------------------------------------------------------------------------
 
-_RAW: Final = Parameter("raw", "Answer with the value alone.", FLAG)
-_RECURSE: Final = Parameter("recurse", "Everything under the prefix.", FLAG)
+_RAW: Final = Parameter("raw", "Return only the raw value.", FLAG)
+_RECURSE: Final = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
 _READS: Final = (
-    Parameter("keys", "Only the names under the prefix; wins over recurse and raw.", FLAG),
+    Parameter("keys", "List only the key names under the prefix. Overrides recurse and raw.", FLAG),
     Parameter(
-        "separator", "With keys: cut each name after the first separator that follows the prefix."
+        "separator",
+        "With keys: truncate each name after the first separator that follows the prefix.",
     ),
     *kv_extra.PAST_PARAMETERS,
     *kv_extra.PAGE_PARAMETERS,
     Parameter(
         "ttl",
-        "Say how long a key lives: TTL and TTLIndex in entries, X-Kvnode-TTL for one key.",
+        "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.",
         FLAG,
     ),
 )
 _WRITES: Final = (
-    Parameter("flags", "A number stored with the value; absent means 0.", NUMBER),
-    Parameter("cas", "0: only if the key is missing. N: only if its ModifyIndex is N.", NUMBER),
-    Parameter("acquire", "Lock with this session."),
-    Parameter("release", "Unlock with this session."),
+    Parameter("flags", "An opaque number stored with the value. The default is 0.", NUMBER),
+    Parameter(
+        "cas",
+        "Compare-and-set: write only if the ModifyIndex equals this. 0: only if the key is missing.",
+        NUMBER,
+    ),
+    Parameter("acquire", "Acquire the key's lock with this session ID."),
+    Parameter("release", "Release the key's lock with this session ID."),
     *kv_extra.WRITE_PARAMETERS,
     *kv_extra.COPY_PARAMETERS,
     IDEMPOTENCY_KEY,
 )
 _DELETES: Final = (
     _RECURSE,
-    Parameter("cas", "Only if the key's ModifyIndex is N; a missing key is true.", NUMBER),
+    Parameter(
+        "cas",
+        "Delete only if the ModifyIndex equals this. Deleting a missing key succeeds.",
+        NUMBER,
+    ),
     IDEMPOTENCY_KEY,
 )
 
 
 class KeyRoutes:
-    """These routes, for the shell that awaits."""
+    """The KV routes as the aiohttp server serves them."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the routes under ``/v1/kv/`` and ``/kv/``."""
         v1, own = V1_PREFIX.decode(), OWN_PREFIX.decode()
         reads = (_RAW, _RECURSE, *_READS, *BLOCKING)
         writes = (*_WRITES, PRETTY, DC)
-        read = "Read a key, or everything under a prefix"
-        write = "Write a key, lock or release it, count, copy or move"
-        delete = "Delete a key, or everything under a prefix"
+        read = "Read a key, or all keys under a prefix"
+        write = "Write, lock, unlock, increment, copy or move a key"
+        delete = "Delete a key, or all keys under a prefix"
         parse = self._parse
         declared = (
             Route("GET", v1, parse, reads, summary=read),
@@ -153,10 +161,10 @@ class KeyRoutes:
 def parse(
     method: str, raw_path: bytes, raw_query: bytes, body: bytes, settings: HttpSettings
 ) -> Operation | Response:
-    """Parse a request as it came in; the path starts with one of the two prefixes.
+    """Parse a raw request whose path starts with one of the two prefixes.
 
     Returns:
-        The operation, or the answer at once: a mistake, a redirect, or a foreign method.
+        The operation, or an immediate response such as an error or a redirect.
     """
     path = resolve(method, raw_path, raw_query)
     if isinstance(path, Response):
@@ -170,15 +178,15 @@ def parse(
 def parse_decoded(
     method: str, path: bytes, raw_query: bytes, body: bytes, settings: HttpSettings
 ) -> Operation | Response:
-    """Parse a request whose path ``paths.resolve`` has decoded and found clean.
+    """Parse a request whose path ``paths.resolve`` has already decoded and checked.
 
     Raises:
-        Refusal: There is a mistake in it.
+        Refusal: The request is invalid.
     """
     v1 = path.startswith(V1_PREFIX)
     key = path[7:] if v1 else path[4:]
     plain = _PLAIN.get(raw_query)
-    if plain is not None and 0 < len(key) <= settings.key_bytes_max:  # most requests
+    if plain is not None and 0 < len(key) <= settings.key_bytes_max:  # the common case
         if method == "GET":
             return Read(plain, _reader(key, v1, not v1, None), None, v1)
         if method == "PUT" and not raw_query:
@@ -194,7 +202,7 @@ def parse_decoded(
     elif method in {"PUT", "POST"}:
         parsed = _parse_put(v1, key, options, body, settings)
     else:
-        assert method == "DELETE", "the shells pass no other method"
+        assert method == "DELETE", "the servers pass no other method"
         parsed = _write(_parse_delete(key, options), v1)
     if len(key) > settings.key_bytes_max:
         raise Refusal(400, errors.key_too_long(len(key), settings))
@@ -210,15 +218,15 @@ def _parse_get(v1: bool, key: bytes, options: Options) -> Read:
         return _parse_list(v1, key, options)
     if past:
         if sum(name in values for name in ("history", "as_of", "keys", "recurse")) > 1:
-            raise Refusal(400, "history, as_of, keys and recurse exclude each other")
+            raise Refusal(400, "history, as_of, keys and recurse are mutually exclusive")
         if options.index:
-            message = "index makes a read wait for the future: not together with the past"
+            message = "index (a blocking query) cannot be combined with history or as_of"
             raise Refusal(400, message)
     if not key:
         hint = "" if v1 or past else "; add ?keys to list all keys"
         raise Refusal(400, _MISSING_KEY + hint)
     if "history" in values:
-        return Read(options, partial(_past, key, v1, kv_extra.parse_limit(options)), v1=v1)
+        return Read(options, partial(_read_history, key, v1, kv_extra.parse_limit(options)), v1=v1)
     raw = not v1 or "raw" in values
     return Read(
         options,
@@ -230,7 +238,7 @@ def _parse_get(v1: bool, key: bytes, options: Options) -> Read:
 
 def _parse_list(v1: bool, key: bytes, options: Options) -> Read:
     names = "keys" in options.values
-    # Both spellings work, the right one wins.
+    # Consul also accepts the misspelling, but the correct spelling takes precedence.
     separator = options.first("separator")
     if separator is None:
         separator = options.first("seperator") or ""
@@ -254,7 +262,7 @@ def _parse_put(
         raise Refusal(400, _MISSING_KEY)
     if not values:
         return _write(KvSet(key, body), v1)
-    _refuse_conflict(options, ("cas", "acquire", "release"))
+    _reject_conflict(options, ("cas", "acquire", "release"))
     flags, cas = options.number("flags") or 0, options.number("cas")
     if "acquire" in values:
         session = session_ids.wanted(options, "acquire")
@@ -265,7 +273,7 @@ def _parse_put(
         except Refusal:
             if not options.first("release"):
                 raise
-            # What cannot be a session holds nothing: no look-up, any text is allowed.
+            # An invalid session ID cannot hold the lock, so Consul returns false instead of an error.
             if not v1:
                 raise Refusal(409, _NOT_HELD) from None
             return Response(200, VARY + JSON_TYPE, b"false\n" if options.pretty else b"false")
@@ -274,7 +282,7 @@ def _parse_put(
 
 
 def _parse_delete(key: bytes, options: Options) -> Command:
-    _refuse_conflict(options, ("recurse", "cas"))
+    _reject_conflict(options, ("recurse", "cas"))
     if "recurse" in options.values:
         return KvDeleteTree(key)
     if not key:
@@ -282,17 +290,17 @@ def _parse_delete(key: bytes, options: Options) -> Command:
     return KvDelete(key, options.number("cas"))
 
 
-def _refuse_conflict(options: Options, names: tuple[str, ...]) -> None:
-    """Refuse more than one of ``names``; the only text that ends with a newline."""
+def _reject_conflict(options: Options, names: tuple[str, ...]) -> None:
+    """Reject a request that has more than one of ``names``. Consul ends this message with a newline."""
     if sum(name in options.values for name in names) > 1:
         raise Refusal(400, f"Conflicting flags: {encode_query(options.values)}\n")
 
 
-# -- reads: called when the store may be read -------------------------------------------------------
+# -- reads: called inside the replica's read callback ---------------------------------------------
 
 
 def _watch(key: bytes, options: Options, *, is_list: bool) -> Watch:
-    """Wait until the read's index is above the one that the client knows."""
+    """Return a watch that waits until the read's index exceeds the client's."""
     return Watch(KEYS, key, is_list, partial(_has_news, key, options.index, is_list))
 
 
@@ -313,14 +321,16 @@ def _has_news(
 def _reader(
     key: bytes, v1: bool, raw: bool, as_of: int | None
 ) -> Callable[[ReadableStore, ReadView, Options], Found]:
-    """No ``partial``, here and for writes: compiled, that takes three times as long."""
-    return lambda store, _view, options: _one(key, v1, raw, as_of, store, options)
+    """Return the read function. Like ``_write``, it uses a lambda: compiled, ``partial`` is 3 times
+    slower.
+    """
+    return lambda store, _view, options: _read_key(key, v1, raw, as_of, store, options)
 
 
-def _one(
+def _read_key(
     key: bytes, v1: bool, raw: bool, as_of: int | None, store: ReadableStore, options: Options
 ) -> Found:
-    """Read one key; ``raw``: the value alone."""
+    """Read one key. With ``raw``, return only its value."""
     pair = store.get(key) if as_of is None else store.as_of(key, as_of)
     if pair is None:
         return Found(store.kv_index(), b"", b"", 404)
@@ -341,10 +351,10 @@ def _one(
     return Found(index, body, JSON_TYPE + head)
 
 
-def _past(
+def _read_history(
     key: bytes, v1: bool, limit: int, store: ReadableStore, _: ReadView, _options: Options
 ) -> Found:
-    """Answer with a key's newest revisions; 404: nothing is known of such a key."""
+    """Return a key's newest revisions, or 404 if the history has none."""
     revisions = store.history(key, limit=limit, bytes_max=kv_extra.HISTORY_BYTES_MAX)
     head = b"X-Kvnode-Oldest-Index: %d\r\n" % store.history_floor()
     if not revisions.complete:
@@ -359,7 +369,7 @@ def _list(
     key: bytes, v1: bool, cut: bytes | None, page: Page | None,
     _store: ReadableStore, _view: ReadView, options: Options,
 ) -> Listing:  # fmt: skip
-    """List what is under a prefix; ``cut``: names, cut behind this; None: entries."""
+    """List the entries under a prefix if ``cut`` is None, otherwise the names truncated after ``cut``."""
     values = options.values
     wanted = Wanted(
         key,
@@ -383,7 +393,7 @@ def _listed(v1: bool, wanted: Wanted, listed: Listed) -> Found:
         if not v1:
             head += b"X-Kvnode-Index: %d\r\n" % (index or 1)
     elif v1 and not listed.count and (wanted.entries or wanted.prefix):
-        # The empty prefix has an empty list of names, and no entries.
+        # Listing the names under the empty prefix returns an empty array instead of 404, as in Consul.
         return Found(index, b"", denied, 404)
     return Found(index, body if v1 or body.endswith(b"\n") else body + b"\n", head)
 
@@ -396,7 +406,7 @@ def _write(command: Command, v1: bool) -> Write:
 
 
 def _written(command: Command, v1: bool, result: Result) -> Response:
-    """Answer a write; an identical one names the index that the key kept."""
+    """Build the response to a write. A write that changed nothing reports the key's existing index."""
     index = result.modify_index or result.index
     value = result.value
     if value is True and v1:
@@ -406,12 +416,14 @@ def _written(command: Command, v1: bool, result: Result) -> Response:
         raise Refusal(500, f"invalid session {quote(command.session)}")
     if value is True or value is False:
         if not v1:
-            status, text = (200, _done(command)) if value else (409, _not_done(command))
+            status, text = (
+                (200, _success_message(command)) if value else (409, _failure_message(command))
+            )
             return Response(status, _OWN_WRITE_HEAD % index, text.encode() + b"\n")
         body, head = (b"true" if value else b"false"), b""
     else:
-        # The new number, or how many keys were copied.
-        assert isinstance(value, int), "what these commands give"
+        # The result is the counter's new value, or the number of copied keys.
+        assert isinstance(value, int), "add and copy return a number"
         body, head, text = b"%d" % value, b"", f"{value}"
         if isinstance(command, KvCopy):
             head, body = b"X-Kvnode-Count: %d\r\n" % value, b"true"
@@ -422,8 +434,8 @@ def _written(command: Command, v1: bool, result: Result) -> Response:
     return Response(200, _WRITE_HEAD % index + head, body)
 
 
-def _done(command: Command) -> str:
-    """Return what our own routes say when it was done."""
+def _success_message(command: Command) -> str:
+    """Return the message of ``/kv`` for a successful write."""
     match command:
         case KvLock() | KvPut(mode=PutMode.LOCK):
             return "locked"
@@ -435,12 +447,12 @@ def _done(command: Command) -> str:
             return "deleted"
 
 
-def _not_done(command: Command) -> str:
-    """Return what our own routes say when it was not."""
+def _failure_message(command: Command) -> str:
+    """Return the message of ``/kv`` for a write whose condition failed."""
     other_index = (
-        ", or the key's index is another" if isinstance(command, KvPut) and command.cas else ""
+        ", or the key's index does not match" if isinstance(command, KvPut) and command.cas else ""
     )
-    match _done(command):
+    match _success_message(command):
         case "locked":
             return _NOT_LOCKED + other_index
         case "released":

@@ -1,6 +1,6 @@
-"""What ``/v1/kv`` and ``/kv`` can do beyond Consul: parameters of writes and of lists, and their answers.
+"""Parses the KV parameters that Consul lacks: TTLs, counters, copy and move, pagination and history.
 
-Nothing in here is reached by a request without one of these parameters, so Consul's clients see Consul.
+A request without these parameters behaves as it does in Consul.
 """
 
 from __future__ import annotations
@@ -25,56 +25,60 @@ from kvnode.store.encoding.validation import INT64_MIN
 from kvnode.store.paging import Page
 
 WRITE_PARAMETERS: Final = (
-    Parameter("if-index", "As cas, for acquire and release."),
-    Parameter("keep", "With acquire or release: leave value and flags as they are. No body.", FLAG),
-    Parameter("ttl", "For how long the key lives, such as 30s; absent: until it is deleted."),
+    Parameter("if-index", "Like cas, but for acquire and release."),
+    Parameter(
+        "keep", "With acquire or release: keep the current value and flags. Takes no body.", FLAG
+    ),
+    Parameter(
+        "ttl", "Delete the key after this duration, such as 30s. By default it never expires."
+    ),
     Parameter(
         "add",
-        "Add this to the decimal number that is stored; the answer is the new one. No body.",
+        "Atomically add this to the stored decimal integer and return the result. Takes no body.",
         INTEGER,
     ),
     Parameter(
         "copy",
-        "Copy this key, or with recurse all under this prefix, to the one in the path. No body.",
+        "Copy this key (with recurse, this prefix) to the key in the path. Takes no body.",
     ),
-    Parameter("move", "As copy, and delete the source in the same step."),
+    Parameter("move", "Like copy, but also delete the source atomically."),
 )
 COPY_PARAMETERS: Final = (
-    Parameter("recurse", "With copy or move: both are prefixes.", FLAG),
+    Parameter("recurse", "With copy or move: treat the source and the target as prefixes.", FLAG),
     Parameter(
-        "overwrite", "With copy or move: replace keys that exist; else the whole is refused.", FLAG
+        "overwrite",
+        "With copy or move: replace existing keys instead of rejecting the request.",
+        FLAG,
     ),
 )
 PAGE_PARAMETERS: Final = (
     Parameter(
         "limit",
-        "With keys or recurse: at most so many on this page. With history: at most so many revisions, 20 if "
-        "absent and 1000 at most.",
+        "With keys or recurse: the page size. With history: the number of revisions, 20 by "
+        "default and 1000 at most.",
         {"type": "integer", "minimum": 1},
     ),
     Parameter(
         "after",
-        "With keys or recurse: only what follows this name in the order asked for. The next one is in "
+        "With keys or recurse: start after this key. To get the next page, pass the value of "
         "X-Kvnode-Next-After.",
     ),
-    Parameter("reverse", "With keys or recurse: from the last to the first.", FLAG),
-    Parameter("start", "With keys or recurse: no name below this one."),
-    Parameter("end", "With keys or recurse: no name from this one on."),
-    Parameter("count", "With keys or recurse: answer with the number of names.", FLAG),
+    Parameter("reverse", "With keys or recurse: list in descending order.", FLAG),
+    Parameter("start", "With keys or recurse: the lower bound of the key range (inclusive)."),
+    Parameter("end", "With keys or recurse: the upper bound of the key range (exclusive)."),
+    Parameter("count", "With keys or recurse: return only the number of keys.", FLAG),
 )
 LIMIT_DEFAULT: Final = 20
 LIMIT_MAX: Final = 1000
-"""Revisions in one answer."""
+"""The maximum number of revisions in one response."""
 HISTORY_BYTES_MAX: Final = 4 * 1024 * 1024
-"""About so many bytes of values in one answer."""
+"""The approximate limit on the value bytes in one history response."""
 
 PAST_PARAMETERS: Final = (
-    Parameter(
-        "history", "The newest revisions of the key instead of the key; the newest first.", FLAG
-    ),
+    Parameter("history", "Return the key's recent revisions, newest first.", FLAG),
     Parameter(
         "as_of",
-        "The key as it was when this index had been applied; 410 outside of the window that is kept.",
+        "Read the key as it was at this index. An index outside the retained history gets 410.",
         NUMBER,
     ),
 )
@@ -83,14 +87,14 @@ LISTS: Final = frozenset(parameter.name for parameter in PAGE_PARAMETERS)
 TTL_MAX_NS: Final = 10 * 365 * 86_400 * 10**9
 NEXT_AFTER: Final = b"X-Kvnode-Next-After: %b\r\n"
 _HEADER_VALUE_MAX: Final = 8_000
-"""Clients take 8,190 bytes for a header line."""
-_SHORT: Final = b"\0base64:"
-"""How ``after`` begins when a name would be longer than that, percent-encoded: whoever sends back what it was
-given need not know.
+"""Some clients limit a header line to 8,190 bytes."""
+_BASE64_CURSOR: Final = b"\0base64:"
+"""The prefix of a base64 ``after`` cursor, which is used if the percent-encoded key would be too long
+for a header. Clients treat the cursor as opaque.
 """
 
 _VERBS: Final = ("acquire", "add", "copy", "move", "release")
-"""What a PUT can be, beside a plain one: one of them."""
+"""The mutually exclusive variants of a PUT."""
 _CONDITIONS: Final = ("cas", "if-index")
 _NOT_WITH: Final = {
     "add": ("flags", "if-index", "keep", "overwrite", "recurse"),
@@ -104,10 +108,10 @@ _INTEGER: Final = re.compile(r"[-+]?[0-9]{1,25}").fullmatch
 
 
 def parse_page(options: Options) -> Page | None:
-    """Read which part of a list is asked for; None: all of it.
+    """Parse the pagination and range parameters. Return None if there are none.
 
     Raises:
-        Refusal: There is a mistake in it.
+        Refusal: A parameter is invalid.
     """
     values = options.values
     if LISTS.isdisjoint(values):
@@ -119,13 +123,13 @@ def parse_page(options: Options) -> Page | None:
         except ValueError:
             limit = 0
         if not limit:
-            raise Refusal(400, "Invalid limit: a number from 1 on")
+            raise Refusal(400, "Invalid limit: must be a positive integer")
     after = _bytes(options, "after")
-    if after is not None and after.startswith(_SHORT):
+    if after is not None and after.startswith(_BASE64_CURSOR):
         try:
-            after = b64decode(after[len(_SHORT) :], validate=True)
+            after = b64decode(after[len(_BASE64_CURSOR) :], validate=True)
         except Base64Error as error:
-            message = "Invalid after: it is not as it was given in X-Kvnode-Next-After"
+            message = "Invalid after: pass the unchanged value of X-Kvnode-Next-After"
             raise Refusal(400, message) from error
     return Page(
         limit,
@@ -142,20 +146,20 @@ def _bytes(options: Options, name: str) -> bytes | None:
 
 
 def next_after(name: bytes | None) -> bytes:
-    """Return the header line that leads to the next page; nothing behind the last one."""
+    """Return the ``X-Kvnode-Next-After`` header line, or nothing for the last page."""
     if name is None:
         return b""
     quoted = quote_from_bytes(name, safe="/")
-    if len(quoted) > _HEADER_VALUE_MAX or name.startswith(_SHORT):
-        quoted = quote_from_bytes(_SHORT + b64encode(name), safe="/")
+    if len(quoted) > _HEADER_VALUE_MAX or name.startswith(_BASE64_CURSOR):
+        quoted = quote_from_bytes(_BASE64_CURSOR + b64encode(name), safe="/")
     return NEXT_AFTER % quoted.encode()
 
 
 def parse_put(key: bytes, options: Options, body: bytes, settings: HttpSettings) -> Command:
-    """Parse a PUT with one of our parameters.
+    """Parse a PUT that has one of ``WRITE_PARAMETERS``.
 
     Raises:
-        Refusal: There is a mistake in it.
+        Refusal: A parameter is invalid, or the parameters conflict.
     """
     values = options.values
     verbs = [name for name in _VERBS if name in values]
@@ -182,9 +186,9 @@ def _parse_general(
     values = options.values
     keep = "keep" in values
     if keep and not verb:
-        raise Refusal(400, "?keep leaves the value as it is; it goes with ?acquire or ?release")
+        raise Refusal(400, "?keep requires ?acquire or ?release")
     if keep and body:
-        raise Refusal(400, "?keep leaves the value as it is, so the request takes no body")
+        raise Refusal(400, "?keep preserves the stored value, so the request takes no body")
     condition = "if-index" if "if-index" in values else "cas"
     put = KvPut(
         key,
@@ -211,10 +215,10 @@ def _ttl_ns(options: Options, settings: HttpSettings) -> int:
         raise Refusal(400, f"Invalid ttl: {error}") from error
     least = max(1, round(settings.key_ttl_min_s * 10**9))
     if ttl_ns < least:
-        shortest = f"{format_duration(least)} is the shortest (setting key_ttl_min_s)"
+        shortest = f"the minimum is {format_duration(least)} (setting key_ttl_min_s)"
         raise Refusal(400, f"Invalid ttl {quote(shown)}: {shortest}")
     if ttl_ns > TTL_MAX_NS:
-        longest = f"{format_duration(TTL_MAX_NS)} is the longest"
+        longest = f"the maximum is {format_duration(TTL_MAX_NS)}"
         raise Refusal(400, f"Invalid ttl {quote(shown)}: {longest}")
     return ttl_ns
 
@@ -222,12 +226,12 @@ def _ttl_ns(options: Options, settings: HttpSettings) -> int:
 def _parse_add(key: bytes, options: Options, body: bytes, settings: HttpSettings) -> KvAdd:
     shown = options.values["add"][0]
     if body:
-        raise Refusal(400, "?add changes the number that is stored, so the request takes no body")
-    # A plus sign in a query is a space.
+        raise Refusal(400, "?add changes the stored number, so the request takes no body")
+    # A plus sign in a query string is decoded as a space.
     found = _INTEGER(shown.strip(" "))
     delta = int(found[0]) if found else INT64_MAX + 1
     if not INT64_MIN <= delta <= INT64_MAX:
-        raise Refusal(400, f"Invalid add {quote(shown)}: a decimal number from -2^63 to 2^63-1")
+        raise Refusal(400, f"Invalid add {quote(shown)}: must be an integer from -2^63 to 2^63-1")
     return KvAdd(key, delta, options.number("cas"), _ttl_ns(options, settings))
 
 
@@ -261,10 +265,10 @@ def _parse_copy(
 
 
 def parse_as_of(options: Options) -> int | None:
-    """Return the index at which a key is to be read; None: now.
+    """Return the ``as_of`` index, or None if it is absent.
 
     Raises:
-        Refusal: It is no index.
+        Refusal: The value is not a valid index.
     """
     raw = options.first("as_of")
     if raw is None:
@@ -276,10 +280,10 @@ def parse_as_of(options: Options) -> int | None:
 
 
 def parse_limit(options: Options) -> int:
-    """Return how many revisions are asked for.
+    """Return the requested number of revisions.
 
     Raises:
-        Refusal: It is no such number.
+        Refusal: The value is not an integer from 1 to ``LIMIT_MAX``.
     """
     raw = options.first("limit")
     try:
@@ -287,5 +291,5 @@ def parse_limit(options: Options) -> int:
     except ValueError:
         limit = 0
     if not 1 <= limit <= LIMIT_MAX:
-        raise Refusal(400, f"Invalid limit: a number from 1 to {LIMIT_MAX}")
+        raise Refusal(400, f"Invalid limit: must be an integer from 1 to {LIMIT_MAX}")
     return limit

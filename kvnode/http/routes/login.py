@@ -60,7 +60,7 @@ from kvnode.store.commands.acl import AclRow
 from kvnode.store.engine import Engine
 
 _WRITE: Final = (PRETTY, DC)
-_OF_METHOD: Final = Parameter("authmethod", "Only rules of this method.")
+_OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
 """Catches a number of seconds where nanoseconds are expected."""
 _POLICY_BINDING_LEVEL: Final = 2
@@ -172,7 +172,7 @@ class LoginRoutes:
         return token
 
     def logout(self, request: Request) -> Read:
-        """Delete the token that the request shows, if it came from a login."""
+        """Delete the request's token, which must have been created by a login."""
         if not request.secret:
             raise PermissionDenied("ACL not found")
 
@@ -233,7 +233,7 @@ class LoginRoutes:
         return self._rows.change(plan)
 
     def delete_method(self, request: Request) -> Coroutine[Any, Any, Response]:
-        """Delete an auth method, its binding rules, and the tokens that it gave."""
+        """Delete an auth method, its binding rules, and the tokens that it issued."""
         name = acl_requests.wanted_name(request, "auth method name")
         return self._rows.change_in_turns(request, partial(without_method, name))
 
@@ -290,7 +290,7 @@ class LoginRoutes:
         return self._rows.change(plan)
 
     def delete_rule(self, request: Request) -> Read:
-        """Delete a binding rule; tokens that it gave rights to keep them."""
+        """Delete a binding rule. Existing tokens keep their permissions."""
         row_id = acl_requests.wanted_id(request, "binding rule")
         return self._rows.change(
             lambda _: Change((), [(KINDS[BindingRule], row_id)], lambda _: True)

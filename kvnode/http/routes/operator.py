@@ -1,4 +1,4 @@
-"""``/v1/operator`` and ``/upgrade``: the Raft group, and how the leader looks after it."""
+"""``/v1/operator`` and ``/upgrade``: Raft membership, autopilot and upgrades."""
 
 from __future__ import annotations
 
@@ -42,46 +42,50 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 READMIT_S_MAX: Final = 3600
-"""How long a name that was removed may be kept out."""
+"""The longest time for which a removed member's name can be barred from rejoining."""
 _NS_PER_MS: Final = 10**6
-_AUTOPILOT_MEMBERS: Final = (
+_AUTOPILOT_FIELDS: Final = (
     "CleanupDeadServers", "LastContactThreshold", "MaxTrailingLogs", "MinQuorum",
     "ServerStabilizationTime", "RedundancyZoneTag", "DisableUpgradeMigration", "UpgradeVersionTag",
     "CreateIndex", "ModifyIndex",
 )  # fmt: skip
-"""In the order of ``AutopilotConfiguration``."""
-_KNOWN: Final = frozenset(name.lower() for name in _AUTOPILOT_MEMBERS)
+"""The JSON field names, in the order of ``AutopilotConfiguration``."""
+_KNOWN: Final = frozenset(name.lower() for name in _AUTOPILOT_FIELDS)
 _TYPE: Final = "AutopilotConfiguration"
 
 _KEYRING: Final = whole("keyring", Access.WRITE)
-_STALE: Final = Parameter("stale", "Do not ask the leader first.", FLAG)
-_CAS: Final = Parameter("cas", "Only if the ModifyIndex is this.", INTEGER)
+_STALE: Final = Parameter(
+    "stale", "Read this node's local state without contacting the leader.", FLAG
+)
+_CAS: Final = Parameter(
+    "cas", "Compare-and-set: write only if the ModifyIndex equals this.", INTEGER
+)
 _TRANSFER: Final = (
-    Parameter("id", "To this member; absent: to the most advanced voter."),
+    Parameter("id", "The ID of the new leader. The default is the most up-to-date voter."),
     DC,
 )
 _PEER: Final = (
-    Parameter("id", "The member's id."),
+    Parameter("id", "The member's ID."),
     Parameter("address", "The member's peer address."),
-    Parameter("name", "The member's name; not in Consul."),
+    Parameter("name", "The member's name (a kvnode extension)."),
     Parameter(
         "readmit-after",
-        "How long no node of this name is let in again, such as 5m; absent: it may come at once. At most an "
-        "hour.",
+        "Bar nodes with this name from rejoining for this duration, such as 5m. The default is 0 and the "
+        "maximum is 1h.",
     ),
     DC,
 )
 
 
 class OperatorRoutes:
-    """The handlers."""
+    """The handlers for ``/v1/operator`` and ``/upgrade``."""
 
     def __init__(self, replica: ReplicaFacade, settings: HttpSettings) -> None:
         self._replica = replica
         self._settings = settings
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the operator and upgrade routes."""
         raft, autopilot = "/v1/operator/raft/", "/v1/operator/autopilot/"
         stale, transfer = (_STALE, DC), self.transfer_leader
         return (
@@ -123,7 +127,7 @@ class OperatorRoutes:
     # -- raft -------------------------------------------------------------------------------------
 
     def configuration(self, request: Request) -> Read:
-        """List the members, confirmed by the leader."""
+        """List the members of the Raft configuration."""
 
         def answer(*_: object) -> Response:
             status = self._replica.status()
@@ -144,7 +148,7 @@ class OperatorRoutes:
         return Read(request.options.judged(), answer)
 
     def remove_peer(self, request: Request) -> Ask:
-        """Remove a member."""
+        """Remove a member from the Raft configuration."""
         options = request.options.judged()
         given = [(what, options.first(what) or "") for what in ("id", "address", "name")]
         given = [pair for pair in given if pair[1]]
@@ -170,12 +174,12 @@ class OperatorRoutes:
         )
 
     async def transfer_leader(self, request: Request) -> Response:
-        """Hand leadership over."""
+        """Transfer leadership to another voter."""
         node_id = request.options.judged().first("id")
         target = self._find("id", node_id).node_id if node_id else None
         try:
             await wait_for(partial(self._replica.transfer_leadership, target))
-        except BadRequest as error:  # no other voter: 500 in Consul
+        except BadRequest as error:  # there is no other voter, which Consul reports with 500
             raise Refusal(500, str(error)) from error
         return json_answer({"Success": True})
 
@@ -185,19 +189,19 @@ class OperatorRoutes:
         found = [member for member in members if getattr(member, named) == wanted]
         if len(found) == 1:
             return found[0]
-        if found:  # an old incarnation beside a new one
+        if found:  # an old and a new incarnation of the same node
             ids = ", ".join(member.node_id for member in found)
-            raise Refusal(500, f'{what} "{wanted}" is not one member, but {ids}: give ?id')
+            raise Refusal(500, f'{what} "{wanted}" matches several members ({ids}); specify ?id')
         raise Refusal(500, f'{what} "{wanted}" was not found in the Raft configuration')
 
     # -- autopilot ----------------------------------------------------------------------------------
 
     def autopilot(self, request: Request) -> Read:
-        """Read how the leader looks after the members."""
+        """Read the autopilot configuration."""
 
         def answer(_store: ReadableStore, _view: ReadView, options: Options) -> Response:
             found = self._replica.autopilot_configuration()
-            document: dict[str, Any] = dict(zip(_AUTOPILOT_MEMBERS, found, strict=True))
+            document: dict[str, Any] = dict(zip(_AUTOPILOT_FIELDS, found, strict=True))
             for name in ("LastContactThreshold", "ServerStabilizationTime"):
                 document[name] = format_duration(document[name])
             return json_answer(document)
@@ -205,7 +209,7 @@ class OperatorRoutes:
         return Read(request.options.judged(), answer)
 
     def set_autopilot(self, request: Request) -> Write:
-        """Set how the leader looks after the members."""
+        """Update the autopilot configuration."""
         cas = request.options.judged().first("cas")
         try:
             command = _parse_autopilot(request.body)
@@ -219,7 +223,7 @@ class OperatorRoutes:
         return Write(command, lambda result: json_answer(bool(result.value)))
 
     def health(self, request: Request) -> Read:
-        """Read what the leader thinks of the members; 429 when not everybody is healthy."""
+        """Read the health of the members as the leader sees it. Returns 429 if any is unhealthy."""
 
         def answer(found: ClusterHealth) -> Response:
             servers = [
@@ -248,10 +252,10 @@ class OperatorRoutes:
                 return json_answer(document)
             return json_answer(document, status=429, head=error_head(ErrorCode.UNHEALTHY))
 
-        return _judgement(request, answer)
+        return _read_health(request, answer)
 
     def state(self, request: Request) -> Read:
-        """Read what the leader thinks of the members, by id."""
+        """Read the autopilot state of each member."""
 
         def answer(found: ClusterHealth) -> Response:
             replicas = [m.node_id for m in self._replica.status().members if m.read_replica]
@@ -281,16 +285,16 @@ class OperatorRoutes:
                 "Leader": next((s.node_id for s in found.servers if s.leader), ""),
                 "Voters": [server.node_id for server in found.servers if server.voter],
             }
-            if replicas:  # absent without any, as in Consul
+            if replicas:  # Consul omits the field if it is empty
                 document["ReadReplicas"] = sorted(replicas)
             return json_answer(document)
 
-        return _judgement(request, answer)
+        return _read_health(request, answer)
 
-    # -- the rest -----------------------------------------------------------------------------------
+    # -- usage, upgrades and keyring ----------------------------------------------------------------
 
     def usage(self, request: Request) -> Read:
-        """Count what is registered."""
+        """Count the registered nodes and services."""
 
         def answer(options: Options, listed: Listed) -> Response:
             status = self._replica.status()
@@ -306,13 +310,13 @@ class OperatorRoutes:
             }
             return json_answer(document)
 
-        def look(_store: ReadableStore, _view: ReadView, options: Options) -> Listing:
+        def read(_store: ReadableStore, _view: ReadView, options: Options) -> Listing:
             return Listing(Document("usage", _count_usage), partial(answer, options))
 
-        return Read(request.options.judged(), look)
+        return Read(request.options.judged(), read)
 
     def upgrade(self, request: Request) -> Ask:
-        """Read what an upgrade waits for, and each member's version."""
+        """Read the upgrade status and each member's version."""
 
         def answer(found: UpgradeStatus) -> Response:
             document = {
@@ -332,41 +336,43 @@ class OperatorRoutes:
                     for member in sorted(self._replica.status().members, key=lambda one: one.name)
                 ],
             }
-            return _own_answer(document)
+            return _own_json(document)
 
         return Ask(lambda replica, done: replica.ask_upgrade(done), answer, v1=False)
 
     def finalize_upgrade(self, request: Request) -> Ask:
-        """Use the newer version now, and end the way back."""
+        """Finalize the upgrade. Rollback is no longer possible afterwards."""
         return Ask(
             lambda replica, done: replica.finalize_upgrade(done),
-            lambda level: _own_answer({"level": level}),
+            lambda level: _own_json({"level": level}),
             writes=True,
             v1=False,
         )
 
     def keyring(self, request: Request) -> Response:
-        """Refuse: there is no gossip, and so no key to show or to change."""
+        """Return an error, because kvnode has no gossip keyring."""
         what = "Keyring is empty" if request.method == "GET" else "No keyring to modify"
         name = self._settings.node_name
         raise Refusal(500, f"1 error occurred:\n\t* {name}: {what} (encryption not enabled)\n\n")
 
 
-def _own_answer(document: object) -> Response:
+def _own_json(document: object) -> Response:
     return Response(200, JSON_TYPE, dump_json(document) + b"\n")
 
 
-def _judgement(request: Request, answer: Callable[[ClusterHealth], Response]) -> Read:
-    """Ask the leader, when there is one: there is no stale judgement."""
+def _read_health(request: Request, answer: Callable[[ClusterHealth], Response]) -> Read:
+    """Fetch the cluster's health from the leader. ``?stale`` is ignored, because only the leader tracks
+    it.
+    """
     ask = Ask(lambda replica, done: replica.health(done), answer)
     return Read(request.options.judged().fresh(), lambda *_: ask)
 
 
 def _parse_autopilot(body: bytes) -> AutopilotSet:
-    """Read the body of a PUT; what is absent becomes zero, as in Consul.
+    """Parse an autopilot configuration. Missing fields become zero, as in Consul.
 
     Raises:
-        ValueError: With Go's reason.
+        ValueError: The body is invalid. The message is Go's.
     """
     document = load(body)
     members = Members(document, "", _TYPE, _TYPE)
@@ -388,7 +394,7 @@ def _parse_autopilot(body: bytes) -> AutopilotSet:
 
 
 def _duration(members: Members, name: str) -> int:
-    """Return nanoseconds, from Go's text or a number of them."""
+    """Return a duration in nanoseconds, given as a Go duration string or as a number."""
     value = members.get(name)
     if value is None:
         return 0

@@ -1,4 +1,4 @@
-"""``GET /pods``: ask discovery, then every pod, and show one line for each."""
+"""``GET /pods``: discovers all pods, queries each one, and shows one line per pod."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ _LOG = structlog.get_logger("kvnode.http")
 
 _COLUMNS = ("NAME", "ADDRESS", "ROLE", "TERM", "APPLIED", "LAG", "KEYS", "DIGEST", "VERSION")
 _DIGEST_SHOWN = 12
-"""Digits of the digest in the table; JSON has all of them."""
+"""The number of digest digits in the table. The JSON output has all of them."""
 
 
 class PodsRoute:
-    """The handler."""
+    """The handler for ``/pods``."""
 
     def __init__(self, context: HttpContext) -> None:
         self._context = context
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare it."""
-        parameters = (Parameter("format", "json: as with Accept: application/json."),)
+        """Return the ``/pods`` route."""
+        parameters = (Parameter("format", "`json` selects JSON, like Accept: application/json."),)
         return (Route("GET", "/pods", self.pods, parameters, needs=OPERATOR_READ),)
 
     async def pods(self, request: Request) -> Response:
-        """Ask every pod for its state, and show a table."""
+        """Query every pod for its status and show a table."""
         addresses, note = await find_pods(self._context)
         pods: list[PodStatus] = await wait_for(partial(self._context.replica.pods, addresses))
         pods.sort(key=lambda pod: (not pod.reachable, pod.name, pod.address))
@@ -47,19 +47,19 @@ class PodsRoute:
 
 
 async def find_pods(context: HttpContext) -> tuple[tuple[str, ...], str]:
-    """Ask discovery for the addresses of all pods; without it say why in a second text."""
+    """Return the discovered addresses of all pods, and a note for the user if discovery failed."""
     try:
         async with asyncio.timeout(context.settings.pods_timeout_s):
             return tuple(dict.fromkeys(await context.pod_addresses())), ""
     except TimeoutError:
-        return (), "discovery did not answer in time; only known members were asked"
-    except Exception as error:  # noqa: BLE001  # any resolver's error: the members remain
+        return (), "discovery timed out; only known members were queried"
+    except Exception as error:  # noqa: BLE001  # known members can still be queried
         _LOG.warning("pods_discovery_failed", error=repr(error))
-        return (), "discovery failed; only known members were asked"
+        return (), "discovery failed; only known members were queried"
 
 
 def _wants_json(accept: str) -> bool:
-    """Whether JSON stands before ``text/*`` and ``*/*``; curl's ``*/*`` means the table."""
+    """Whether ``Accept`` lists JSON before any text type. curl's default ``*/*`` selects the table."""
     for part in accept.split(","):
         kind = part.partition(";")[0].strip().lower()
         if kind == "application/json":
@@ -70,7 +70,7 @@ def _wants_json(accept: str) -> bool:
 
 
 def table(pods: list[PodStatus], note: str = "") -> str:
-    """Lay the pods out in columns, unreachable ones last with their error."""
+    """Format the pods as a table. An unreachable pod shows its error."""
     rows: list[tuple[str, ...]] = [_COLUMNS]
     for pod in pods:
         if not pod.reachable:
@@ -90,7 +90,7 @@ def table(pods: list[PodStatus], note: str = "") -> str:
 
 
 def _verdict(pods: list[PodStatus]) -> str:
-    """Say whether the data agrees (RC-74)."""
+    """Return the summary line, which states whether the pods' data digests agree (RC-74)."""
     reachable = [pod for pod in pods if pod.reachable]
     digests = {pod.digest for pod in reachable if pod.digest}
     if len(digests) > 1:

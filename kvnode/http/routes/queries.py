@@ -1,4 +1,4 @@
-"""``/v1/query``: prepared queries, see ``kvnode.catalog.prepared_queries``."""
+"""``/v1/query``: prepared queries (see ``kvnode.catalog.prepared_queries``)."""
 
 from __future__ import annotations
 
@@ -48,35 +48,37 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 _WRITE: Final = (PRETTY, DC)
-_LIMIT: Final = Parameter("limit", "With `/execute`: at most so many instances.", INTEGER)
+_LIMIT: Final = Parameter("limit", "With `/execute`: the maximum number of instances.", INTEGER)
 _NEAR: Final = Parameter(
     "near",
-    "With `/execute`: the node whose instances come first; `_agent` is the one that answers.",
+    "With `/execute`: list this node's instances first; `_agent` is the node that responds.",
 )
 _TO_PARSE: Final = if_large(Access.WRITE, "query", "session")
 _NOT_FOUND: Final = "Query not found"
 _NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
 _DONE: Final = Response(200, VARY)
 _ORDERS: Final = 64
-"""Instances come in random order: in one of so many, each of which is made once for a state of the store."""
+"""The number of random instance orders that are cached per store state. Each request gets one of them."""
 
 
 class QueryRoutes:
-    """The handlers. Access rules for ``query`` say who sees and writes queries. What is found by them is what
-    may be seen.
+    """The handlers for prepared queries.
+
+    ``query`` ACL rules control who may read and write a definition. Results are filtered by the
+    caller's ACLs.
     """
 
     def __init__(
         self, replica: ReplicaFacade, access: AccessControl | None, settings: HttpSettings
     ) -> None:
-        """``access`` None: everybody may do everything."""
+        """``access`` is None if ACLs are disabled."""
         self._replica = replica
         self._rows = AclRows(replica, read_query_index)
         self._access = access
         self._settings = settings
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the prepared-query routes."""
         one = "/v1/query/"
         return (
             Route("GET", "/v1/query", self.list, BLOCKING, needs=by_data),
@@ -89,7 +91,7 @@ class QueryRoutes:
     # -- writing --------------------------------------------------------------------------------------
 
     def create(self, request: Request) -> Read:
-        """Make a prepared query."""
+        """Create a prepared query."""
         query = read_query(request.body)
         if query.query_id:
             raise Refusal(500, "ID must be empty when creating a new prepared query")
@@ -102,7 +104,7 @@ class QueryRoutes:
     def _write(self, query: Query, *, is_new: bool) -> Read:
         def plan(engine: Engine) -> Change:
             query_id = query.query_id
-            gone = find_ended(engine, query_id) if is_new else [_known(engine, query_id)]
+            gone = find_ended(engine, query_id) if is_new else [_existing(engine, query_id)]
             check_query(query)
             _check_others(engine, query)
             check_template(query)
@@ -111,7 +113,7 @@ class QueryRoutes:
             return Change(puts, rows_without(engine.get, gone, puts), lambda _: answer)
 
         if self._access is not None and query.definition["Token"]:
-            reason = "a query has the rights of whoever executes it: leave out Token"
+            reason = "Token is not supported, because a query runs with the caller's permissions"
             raise Refusal(400, f"Invalid prepared query: {reason}")
         return self._rows.change(plan)
 
@@ -119,7 +121,7 @@ class QueryRoutes:
         """Delete a prepared query."""
 
         def plan(engine: Engine) -> Change:
-            gone = [_known(engine, request.name)]
+            gone = [_existing(engine, request.name)]
             return Change((), rows_without(engine.get, gone), lambda _: _DONE)
 
         return self._rows.change(plan)
@@ -140,15 +142,16 @@ class QueryRoutes:
         return self._rows.list(request, ("queries", request.secret), each)
 
     def read(self, request: Request) -> Read:
-        """Read a prepared query; with `/execute` behind it, find instances.
+        """Read a prepared query, or append `/execute` to run it.
 
-        With `/explain`, read what the query is for a name. Both take an id or a name.
+        Append ``/explain`` to see the query that a name resolves to. Both suffixes accept an ID or a
+        name.
         """
-        text, verb = _asked(request)
+        text, verb = _split_path(request)
         if verb == "execute":
             return self._execute(request, text)
 
-        def look(engine: Engine) -> Query | None:
+        def find(engine: Engine) -> Query | None:
             query = _find(engine, text, verb)
             if not verb and not is_id(text):
                 raise Refusal(500, _NO_ID)
@@ -157,7 +160,7 @@ class QueryRoutes:
         def show(_: Engine, query: Query) -> Any:
             return {"Query": query.shown()} if verb else [query.shown()]
 
-        return self._rows.read(request, look, show, Refusal(404, _NOT_FOUND))
+        return self._rows.read(request, find, show, Refusal(404, _NOT_FOUND))
 
     def _execute(self, request: Request, text: str) -> Read:
         options = request.options.judged()
@@ -177,8 +180,8 @@ class QueryRoutes:
         return Read(options, answer)
 
     def _begin(self, query: Query, first: str, limit: int, view: View) -> tuple[int, Items]:
-        """Begin to read the instances. Their array is the last member (``Items.around``); in Consul it is the
-        second one.
+        """Start reading the instances. ``Items.around`` makes ``Nodes`` the last field; in Consul it is
+        second.
         """
         datacenter, selection = self._settings.datacenter, query.selection
 
@@ -189,7 +192,8 @@ class QueryRoutes:
                 if instance is not None and selection.takes(instance):
                     (near if instance.node.name == first else others).append(instance)
                 yield None
-            # One by one, also beyond the limit: to shuffle them all, or to free them, is a long step.
+            # Draw one per step, even beyond the limit: shuffling or freeing all at once would stall the
+            # loop.
             for number in range(len(near) + len(others)):
                 instance = _draw(near or others)
                 yield None if 0 < limit <= number else health_json(instance, datacenter)
@@ -204,14 +208,14 @@ class QueryRoutes:
 
 
 def _draw(instances: list[Instance]) -> Instance:
-    """Take one out, by chance."""
+    """Remove and return a random instance."""
     at = random.randrange(len(instances))
     instances[at], instances[-1] = instances[-1], instances[at]
     return instances.pop()
 
 
-def _asked(request: Request) -> tuple[str, str]:
-    """Return an id or a name, and what is asked of it: ``execute``, ``explain`` or nothing."""
+def _split_path(request: Request) -> tuple[str, str]:
+    """Split the path into the ID or name, and the action: ``execute``, ``explain`` or empty."""
     name, slash, verb = request.name.rpartition("/")
     return (name, verb) if slash and verb in ("execute", "explain") else (request.name, "")
 
@@ -229,7 +233,7 @@ def _find(engine: ReadableEngine, text: str, verb: str) -> Query | None:
         raise Refusal(500, str(error)) from error
 
 
-def _known(engine: Engine, query_id: str) -> Query:
+def _existing(engine: Engine, query_id: str) -> Query:
     if not is_id(query_id):
         raise Refusal(500, f"Prepared Query lookup failed: {_NO_ID}")
     found = find_query(engine.get, query_id)
@@ -239,7 +243,7 @@ def _known(engine: Engine, query_id: str) -> Query:
 
 
 def _check_others(engine: Engine, query: Query) -> None:
-    """Refuse a name by which another query is found, and a session that there is not."""
+    """Reject a query whose name collides with another query, or whose session does not exist."""
     other = find_named(engine.get, query.name) if query.has_name else None
     if other is not None and other.query_id != query.query_id:
         if not query.name:
@@ -251,11 +255,11 @@ def _check_others(engine: Engine, query: Query) -> None:
         raise Refusal(500, "invalid session")
 
 
-# -- rights ---------------------------------------------------------------------------------------
+# -- permissions ----------------------------------------------------------------------------------
 
 
 def _need(get: Get, query: Query, access: Access) -> Need:
-    """Rights go by a query's name. One without a name belongs to its session, and that to a node."""
+    """Return the permission for a query: by its name, or for an unnamed one by its session's node."""
     if query.has_name:
         return Need("query", access, query.name.encode())
     session = session_of(get, query)
@@ -274,8 +278,8 @@ def _to_write(request: Request, store: ReadableStore) -> Iterator[Need]:
 
 
 def _to_read(request: Request, store: ReadableStore) -> Iterator[Need]:
-    """Need nothing to find instances: those are what may be seen."""
-    text, verb = _asked(request)
+    """Require read access to the query. Executing needs none, because the results are filtered by ACLs."""
+    text, verb = _split_path(request)
     query = None if verb == "execute" else _find(store.engine, text, verb)
     if query is not None:
         yield _need(store.engine.get, query, Access.READ)

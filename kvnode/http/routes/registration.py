@@ -1,10 +1,10 @@
-"""Registrations: ``/v1/agent/service/…``, ``/v1/agent/check/…``, ``/v1/agent/maintenance`` and the writes of
-``/v1/catalog``.
+"""Registration: ``/v1/agent/service/…``, ``/v1/agent/check/…``, ``/v1/agent/maintenance``, catalog
+writes.
 
-What Consul's agents keep for themselves and hand to the catalog now and then is one thing here: the
-replicated registry, in which every node owns what was registered through it. So an answer means that it is
-done, on all nodes and for good, and nothing has to be synchronised later. An agent's own lists are read
-from this node's store, without a leader, once that has applied what this node has written.
+A Consul agent keeps local state and synchronizes it with the catalog periodically. kvnode has only the
+replicated catalog, in which each node owns the entries that were registered through it. A successful
+response therefore means that the change is committed, and no anti-entropy is needed. The agent's own
+lists are read from the local store, without a leader, once it has applied this node's writes.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from kvnode.store.view import View
 
 Shown = Callable[[Asked, Registry], Response | Listing]
 Members = Callable[[Asked, View], Iterator[Any]]
-"""Yields names with what they stand for, and None where others may run."""
+"""Yields pairs of name and value, and None at points where the work may pause."""
 
 _DONE: Final = Response(200, VARY)
 _REASON: Final = (
@@ -52,28 +52,30 @@ _REASON: Final = (
     "This is a default message."
 )
 
-_FORMAT: Final = Parameter("format", "text: the status alone.")
+_FORMAT: Final = Parameter("format", "`text` returns only the status, as plain text.")
 _NOTE: Final = Parameter("note", "The check's output.")
 _MAINTENANCE: Final = (
-    Parameter("enable", "Whether to begin or to end it.", FLAG),
-    Parameter("reason", "Shown in the check's notes."),
+    Parameter("enable", "Whether to enable or disable maintenance mode.", FLAG),
+    Parameter("reason", "The reason, which is stored in the check's notes."),
 )
 _REPLACE: Final = Parameter(
-    "replace-existing-checks", "Remove checks of the service that the body does not name.", FLAG
+    "replace-existing-checks", "Remove the service's checks that are not in the body.", FLAG
 )
-_HASH: Final = Parameter("hash", "A ContentHash: wait until the service has another.")
+_HASH: Final = Parameter(
+    "hash", "Blocking query: wait until the service's ContentHash differs from this."
+)
 
 
 class RegistrationRoutes:
-    """The handlers."""
+    """The handlers for registering services and checks, and for reading this node's."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._node, self._datacenter = settings.node_name, settings.datacenter
         self._written = 0
-        """Index of the newest write through this node."""
+        """The index of the latest registration through this node."""
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the registration routes."""
         service, check = "/v1/agent/service/", "/v1/agent/check/"
         declared = (
             Route("PUT", "/v1/catalog/register", self.register, (DC,)),
@@ -122,36 +124,38 @@ class RegistrationRoutes:
         answer: Callable[[ReadableStore], Response | Write | Listing],
         watch: Watch | None = None,
     ) -> Read:
-        """Read this node's own state, without a leader, once it has what was written through this node."""
+        """Read the local state, without a leader, once it includes all writes through this node."""
         local = options._replace(consistency=Consistency.STALE, max_stale_ms=0)
-        return Read(local, partial(self._look, answer), watch)
+        return Read(local, partial(self._read_when_current, answer), watch)
 
-    def _look(
+    def _read_when_current(
         self, answer: Callable[[ReadableStore], Response | Write | Listing],
         store: ReadableStore, _view: ReadView, options: Options,
     ) -> Response | Write | Read | Listing:  # fmt: skip
         if store.data_index < self._written and options.consistency is Consistency.STALE:
-            return Read(options.fresh(), partial(self._look, answer))
+            return Read(options.fresh(), partial(self._read_when_current, answer))
         return answer(store)
 
     def _list(self, path: str, document: Shown, item: Field, parameter: Parameter) -> Route:
-        """Declare a route that shows what its function returns, and is described by its docstring."""
+        """Declare a route that returns the result of ``document``, whose docstring is the route's
+        summary.
+        """
         handler = partial(self._show, document, item)
         summary = document.__doc__ or ""
         return Route("GET", f"/v1/agent/{path}", handler, (parameter, PRETTY), summary=summary)
 
     def _show(self, document: Shown, item: Field, request: Request) -> Read:
-        asked = self._asked(item, request)
+        asked = self._parse(item, request)
         return self._local(request.options, lambda store: document(asked, store.registry()))
 
     def _long_list(self, path: str, members: Members, item: Field) -> Route:
-        """Declare a route that shows an object with thousands of members."""
+        """Declare a route that returns a JSON object with possibly thousands of fields."""
         handler = partial(self._show_members, members, item)
         summary = members.__doc__ or ""
         return Route("GET", f"/v1/agent/{path}", handler, (FILTER, PRETTY), summary=summary)
 
     def _show_members(self, members: Members, item: Field, request: Request) -> Read:
-        asked, options = self._asked(item, request), request.options
+        asked, options = self._parse(item, request), request.options
 
         def read(view: View) -> tuple[int, Items]:
             shown = Items(members(asked, view), named=True)
@@ -163,7 +167,7 @@ class RegistrationRoutes:
         )
         return self._local(options, lambda _store: listing)
 
-    def _asked(self, item: Field, request: Request) -> Asked:
+    def _parse(self, item: Field, request: Request) -> Asked:
         options = request.options
         expression = options.first("filter")
         return Asked(
@@ -178,7 +182,7 @@ class RegistrationRoutes:
 
     def service(self, request: Request) -> Read:
         """Read one of this node's services."""
-        options, asked = request.options, self._asked(SERVICE, request)
+        options, asked = request.options, self._parse(SERVICE, request)
         known = options.first("hash")
         watch = None
         if known:
@@ -194,10 +198,10 @@ class RegistrationRoutes:
     # -- writes ---------------------------------------------------------------------------------------
 
     def _write(self, command: Command, response: Response = _DONE) -> Write:
-        """Write through this node.
+        """Return the operation for a catalog command, and record its index for later local reads.
 
         Raises:
-            Refusal: There is a NUL, or half of a surrogate pair, in a name.
+            Refusal: A name contains a NUL or an unpaired surrogate.
         """
         try:
             check_command(command)
@@ -213,7 +217,7 @@ class RegistrationRoutes:
         return Write(command, written)
 
     def register(self, request: Request) -> Write:
-        """Register nodes, services and checks that somebody else looks after."""
+        """Register an external node, service or check in the catalog."""
         command = bodies.catalog_registration(request.body, self._datacenter)
         return self._write(command, json_answer(True))
 
@@ -233,11 +237,11 @@ class RegistrationRoutes:
         return self._write(bodies.agent_check(request.body, self._node))
 
     def deregister_service(self, request: Request) -> Write | Response:
-        """Deregister a service and its checks; also done when there is none."""
+        """Deregister a service and its checks. Succeeds if the service does not exist."""
         return self._deregister("ServiceID", Deregister(self._node, service_id=_name(request)))
 
     def deregister_check(self, request: Request) -> Write | Response:
-        """Deregister a check; also done when there is none."""
+        """Deregister a check. Succeeds if the check does not exist."""
         return self._deregister("CheckID", Deregister(self._node, check_id=_name(request)))
 
     def _deregister(self, what: str, command: Deregister) -> Write | Response:
@@ -246,11 +250,11 @@ class RegistrationRoutes:
         return _DONE if bodies.is_members_own(command) else self._write(command)
 
     def report(self, status: str, request: Request) -> Write:
-        """Report the status of a TTL check."""
+        """Set the status of a TTL check and restart its TTL."""
         return self._report(request, status, bodies.shortened(request.options.first("note") or ""))
 
     def update_check(self, request: Request) -> Write:
-        """Report the status and the output of a TTL check."""
+        """Set the status and output of a TTL check and restart its TTL."""
         return self._report(request, *bodies.status_update(request.body))
 
     def _report(self, request: Request, status: str, output: str) -> Write:
@@ -262,17 +266,17 @@ class RegistrationRoutes:
     # -- maintenance ----------------------------------------------------------------------------------
 
     def service_maintenance(self, request: Request) -> Read:
-        """Take a service out of use, or bring it back."""
+        """Enable or disable maintenance mode for a service."""
         if not request.rest:
             raise Refusal(400, "Missing service ID")
         return self._maintain(request.options, _name(request))
 
     def maintenance(self, request: Request) -> Read:
-        """Take this node's services out of use, or bring them back."""
+        """Enable or disable maintenance mode for this node."""
         return self._maintain(request.options, "")
 
     def _maintain(self, options: Options, service_id: str) -> Read:
-        """Add or remove the critical check that takes a node or a service out of use."""
+        """Add or remove the critical check that puts a node or a service into maintenance mode."""
         enable = options.first("enable")
         if not enable:
             raise Refusal(400, "Missing value for enable")
@@ -294,14 +298,14 @@ class RegistrationRoutes:
             )
             write = self._write(Register(self._node, checks=(check,)))
 
-        def look(store: ReadableStore) -> Response | Write:
+        def plan(store: ReadableStore) -> Response | Write:
             registry = unfiltered_registry(store)  # the route requires write access
             if service_id and registry.service(self._node, service_id) is None:
                 raise Refusal(404, f"No service registered with ID {quote(service_id)}")
             is_enabled = registry.check(self._node, check_id) is not None
             return _DONE if is_enabled == (enable in TRUE) else write
 
-        return self._local(options, look)
+        return self._local(options, plan)
 
 
 def _name(request: Request) -> str:

@@ -1,7 +1,8 @@
-"""``/`` as one key, by the setting ``root_key``: POST stores a text, GET shows it with the pod's name.
+"""Serves the key named by ``root_key`` at ``/``: POST stores a value, and GET shows it with the pod's
+name.
 
-What the StatefulSet examples of textbooks do, so that their commands work with kvnode in place of their
-programs. The answers are worded as theirs.
+This imitates the demo application of common StatefulSet tutorials, including its wording, so that their
+commands work with kvnode.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _NOTHING = b"No data posted yet"
 
 
 class RootKeyRoutes:
-    """The handlers."""
+    """The handlers for ``/`` if ``root_key`` is set."""
 
     def __init__(self, context: HttpContext) -> None:
         self._context = context
@@ -38,7 +39,7 @@ class RootKeyRoutes:
         self._key = context.settings.root_key.encode("utf-8", "surrogateescape")
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the routes for ``/``."""
         if self._context.settings.root_pods:
             get = Route("GET", "/", self.show_pods, needs=self._may_read)
         else:
@@ -46,7 +47,7 @@ class RootKeyRoutes:
         return get, Route("POST", "/", self.store, large_body=True, needs=by_data)
 
     def store(self, request: Request) -> Operation | Response:
-        """Store the body."""
+        """Store the request body in the root key."""
         write = kv.parse_decoded(
             "POST", kv.OWN_PREFIX + self._key, b"", request.body, self._context.settings
         )
@@ -56,7 +57,7 @@ class RootKeyRoutes:
         return Response(200, _HEAD, b"Data stored on pod %b\n" % self._name)
 
     def show(self, request: Request) -> Operation:
-        """Show this node's name and the stored text."""
+        """Show this node's name and the value of the root key."""
         return Read(request.options.judged(), self._found, v1=False)
 
     def _found(self, store: ReadableStore, _view: ReadView, _options: Options) -> Found:
@@ -66,7 +67,7 @@ class RootKeyRoutes:
         return Found(store.kv_index(), body, _HEAD)
 
     async def show_pods(self, _request: Request) -> Response:
-        """Look up all pods, and show the text that each of them holds."""
+        """Discover all pods, and show the value of the root key on each."""
         addresses, note = await find_pods(self._context)
         held: list[PodValue] = await wait_for(
             partial(self._context.replica.pod_values, self._key, tuple(addresses))

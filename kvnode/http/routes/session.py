@@ -34,15 +34,15 @@ from kvnode.store.results import Result
 from kvnode.store.view import View
 
 NODE_CHECK: Final = "serfHealth"
-"""The one check that every node has; see docs/concepts/sessions-and-locks.md for what it means here."""
+"""The built-in check of every node. See docs/concepts/sessions-and-locks.md."""
 TTL_MAX_NS: Final = 86_400 * 10**9
 LOCK_DELAY_NS: Final = 15 * 10**9
-"""What a session has that asks for none."""
+"""The default lock-delay."""
 LOCKS_MAX: Final = 1000
-"""In one answer."""
+"""The maximum number of locks in one response."""
 _INDEX_HEAD: Final = b"X-Kvnode-Index: %d\r\n"
 _SMALL_DELAY: Final = 1000
-"""Smaller lock-delays are seconds, whatever unit they came in."""
+"""As in Consul, a lock-delay below this many nanoseconds is interpreted as seconds."""
 _BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
 
 
@@ -51,13 +51,13 @@ _TO_CREATE: Final = if_large(Access.WRITE, "session")
 
 
 class SessionRoutes:
-    """The handlers."""
+    """The handlers for sessions."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the session routes."""
         once, path = (*_WRITE, IDEMPOTENCY_KEY), "/v1/session/"
         return (
             Route("PUT", path + "create", self.create, once, namespaced=True, needs=_TO_CREATE),
@@ -71,27 +71,27 @@ class SessionRoutes:
 
     def create(self, request: Request) -> Write:
         """Create a session."""
-        # Its id is made here, before anything is in the log, so that all nodes agree on it (RC-28).
+        # The ID is generated before the command is proposed, so that all nodes agree on it (RC-28).
         command = _parse_create(request.body, self._settings)
 
         def created(result: Result) -> Response:
-            # A request that was sent before gets the id that was made up then.
+            # An idempotent retry gets the ID that the first request generated.
             session_id = result.value if isinstance(result.value, str) else command.session_id
             return json_answer({"ID": session_id}, head=_INDEX_HEAD % result.index)
 
         return Write(command, created)
 
     def destroy(self, request: Request) -> Write:
-        """End a session; also true when there was none."""
-        session_id, _ = _named(request)
+        """Destroy a session. Succeeds if the session does not exist."""
+        session_id, _ = _id_in_path(request)
         return Write(
             SessionDestroy(session_id),
             lambda result: json_answer(True, head=_INDEX_HEAD % result.index),
         )
 
     def renew(self, request: Request) -> Ask | Read:
-        """Restart a session's TTL; 404 when it has ended."""
-        session_id, shown = _named(request)
+        """Renew a session's TTL. Returns 404 if the session no longer exists."""
+        session_id, shown = _id_in_path(request)
 
         def renewed(session: Session | None) -> Response:
             if session is None:
@@ -105,9 +105,9 @@ class SessionRoutes:
         return renewal
 
     def info(self, request: Request) -> Read:
-        """Read one session: an array of one, or of none."""
+        """Read a session. The array is empty if the session does not exist."""
         options = request.options.judged()
-        session_id, _ = _named(request)
+        session_id, _ = _id_in_path(request)
 
         def look(store: ReadableStore, *_: object) -> Found:
             found = store.session(session_id) if is_session_id(session_id) else None
@@ -117,7 +117,7 @@ class SessionRoutes:
         return Read(options, look, _watch(session_id, options))
 
     def locks(self, request: Request) -> Read:
-        """List the keys that are locked, with their sessions; the first 1000."""
+        """List the first 1000 locked keys with their sessions."""
         options = request.options.judged()
         listing = Listing(Document("locks", _read_locks, options.pretty))
         return Read(options, lambda *_: listing)
@@ -164,8 +164,8 @@ def _read_locks(view: View) -> tuple[int, Items]:
     return view.meta.kv_index, Items(shown())
 
 
-def _named(request: Request) -> tuple[str, str]:
-    """Return the id in the path, and how the client wrote it."""
+def _id_in_path(request: Request) -> tuple[str, str]:
+    """Return the session ID in the path, both normalized and as the client wrote it."""
     shown = request.name
     if not shown:
         raise Refusal(400, "Missing session")
@@ -181,14 +181,14 @@ def _is_known(request: Request, session_id: str) -> bool:
 
 
 def _owner(request: Request, store: ReadableStore) -> Iterator[Need]:
-    """Whoever renews a session needs to write sessions of its node."""
+    """Require ``session`` write access to the session's node."""
     session = store.session(request.name.lower())
     if session is not None:
         yield Need("session", Access.WRITE, session.node.encode())
 
 
 def _watch(session_id: str, options: Options) -> Watch | None:
-    """Wait for one session, or with no id for any."""
+    """Return a watch on one session, or on all sessions if ``session_id`` is empty."""
     if not options.index:
         return None
     return Watch(
@@ -266,10 +266,10 @@ def _checks(members: Members) -> tuple[tuple[str, ...], tuple[tuple[str, str], .
 
 
 def _lock_delay_ns(value: Any) -> int:
-    """Return a lock-delay in nanoseconds; below 1000 they are seconds.
+    """Return a lock-delay in nanoseconds. A value below 1000 is interpreted as seconds.
 
     Raises:
-        ValueError: It is no duration and no number.
+        ValueError: The value is neither a duration nor a number.
     """
     if value is None:
         return LOCK_DELAY_NS

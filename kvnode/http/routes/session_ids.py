@@ -1,4 +1,4 @@
-"""Ids of sessions, as Consul reads them: any case, and with its own words for what is none."""
+"""Parses session IDs as Consul does: case-insensitively, and with Consul's error messages."""
 
 from __future__ import annotations
 
@@ -9,37 +9,37 @@ from kvnode.net.api_error import Refusal
 from kvnode.store.encoding.records import SESSION_ID_CHARACTERS
 
 _NOT_HEX = re.compile("[^0-9a-fA-F]")
-_LOOK_UP = "failed session lookup: index error: "
+_LOOKUP_ERROR = "failed session lookup: index error: "
 
 
 def canonical(shown: str) -> str:
-    """Return an id as sessions have it.
+    """Return a session ID in its stored, lower-case form.
 
     Raises:
-        Refusal: It cannot be one.
+        Refusal: The string is not a UUID.
     """
     if len(shown.encode("utf-8", "surrogateescape")) != SESSION_ID_CHARACTERS:
-        raise Refusal(500, _LOOK_UP + "UUID must be 36 characters")
+        raise Refusal(500, _LOOKUP_ERROR + "UUID must be 36 characters")
     hyphens = shown.count("-")
     if hyphens > 4:
-        raise Refusal(500, f'{_LOOK_UP}UUID should have maximum of 4 "-"; got {hyphens}')
+        raise Refusal(500, f'{_LOOKUP_ERROR}UUID should have maximum of 4 "-"; got {hyphens}')
     digits = shown.replace("-", "")
     if len(digits) % 2:
-        raise Refusal(500, _LOOK_UP + "Input (without hyphens) must be even length")
+        raise Refusal(500, _LOOKUP_ERROR + "Input (without hyphens) must be even length")
     bad = _NOT_HEX.search(digits)
     if bad is not None:
         shown_bad = f"U+{ord(bad.group()):04X}"
         if bad.group().isprintable():
             shown_bad += f" '{bad.group()}'"
-        raise Refusal(500, f"{_LOOK_UP}Invalid UUID: encoding/hex: invalid byte: {shown_bad}")
+        raise Refusal(500, f"{_LOOKUP_ERROR}Invalid UUID: encoding/hex: invalid byte: {shown_bad}")
     return shown.lower()
 
 
 def wanted(options: Options, name: str) -> str:
-    """Return the session that a parameter names.
+    """Return the session ID in the query parameter ``name``.
 
     Raises:
-        Refusal: It names none.
+        Refusal: The parameter is empty or not a UUID.
     """
     shown = options.first(name)
     if not shown:

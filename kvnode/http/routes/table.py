@@ -1,4 +1,4 @@
-"""Every route of the node."""
+"""Builds the node's route table."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def build_routes(
     registry: CollectorRegistry,
     access: AccessControl | None = None,
 ) -> tuple[Route, ...]:
-    """Gather what the modules declare, in the order of the manual."""
+    """Collect the routes of all modules, in the order in which the manual lists them."""
     replica, settings = context.replica, context.settings
     routes = (
         *KeyRoutes(settings).routes(),

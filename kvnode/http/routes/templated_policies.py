@@ -1,4 +1,4 @@
-"""``/v1/acl/templated-policy``: what the built-in policies allow that are written for a name."""
+"""``/v1/acl/templated-policy``: the built-in policy templates."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SCHEMA: Final = (
 
 
 def routes() -> tuple[Route, ...]:
-    """Declare them."""
+    """Return the templated-policy routes."""
     options, one = (PRETTY, DC), "/v1/acl/templated-policy/"
     return (
         Route("GET", "/v1/acl/templated-policies", _list, options, needs=ACL_READ),
@@ -30,7 +30,7 @@ def routes() -> tuple[Route, ...]:
     )
 
 
-def _shown(name: str) -> dict[str, Any]:
+def _template_json(name: str) -> dict[str, Any]:
     template = TEMPLATES[name]
     return {
         "TemplateName": name,
@@ -41,8 +41,8 @@ def _shown(name: str) -> dict[str, Any]:
 
 
 def _list(_request: Request) -> Response:
-    """List the templated policies, by their names."""
-    return json_answer({name: _shown(name) for name in TEMPLATES})
+    """List the templated policies."""
+    return json_answer({name: _template_json(name) for name in TEMPLATES})
 
 
 def _name(request: Request) -> str:
@@ -54,11 +54,11 @@ def _name(request: Request) -> str:
 
 def _read(request: Request) -> Response:
     """Read a templated policy."""
-    return json_answer(_shown(_name(request)))
+    return json_answer(_template_json(_name(request)))
 
 
 def _preview(request: Request) -> Response:
-    """Show the policy that a template makes of a name."""
+    """Preview the policy that a template generates for a name."""
     template = _name(request)
     members = acl_requests.read_members(request.body or b"{}", "TemplatedPolicyVariables")
     try:

@@ -1,4 +1,4 @@
-"""``GET /times``: about when changes were made."""
+"""``GET /times``: the approximate commit times of indexes."""
 
 from __future__ import annotations
 
@@ -18,22 +18,24 @@ INDEXES_MAX: Final = 1000
 
 
 class TimesRoute:
-    """The handler."""
+    """The handler for ``/times``."""
 
     def __init__(self, changed_at: Callable[[int], float | None]) -> None:
-        """``changed_at`` returns the time of an index in seconds since 1970, if it is known."""
+        """``changed_at`` returns the Unix time of an index, or None if it is unknown."""
         self._changed_at = changed_at
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare it."""
-        indexes = Parameter("indexes", f"Such as 7,12; at most {INDEXES_MAX:,}.")
+        """Return the ``/times`` route."""
+        indexes = Parameter(
+            "indexes", f"Up to {INDEXES_MAX:,} comma-separated indexes, such as 7,12."
+        )
         return (Route("GET", "/times", self.times, (indexes,), needs=anybody),)
 
     def times(self, request: Request) -> Response:
-        """Say about when indexes were committed, as far as this node knows."""
+        """Read the approximate commit times of indexes, as far as this node knows them."""
         asked = (request.options.first("indexes") or "").split(",")
         if len(asked) > INDEXES_MAX:
-            raise Refusal(400, f"at most {INDEXES_MAX} indexes can be asked for at a time")
+            raise Refusal(400, f"at most {INDEXES_MAX} indexes are allowed per request")
         try:
             found = {index: self._changed_at(parse_uint(index)) for index in asked}
         except ValueError:

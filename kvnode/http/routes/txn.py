@@ -1,8 +1,8 @@
-"""Transactions, ``PUT /v1/txn``, in one step.
+"""Atomic transactions, ``PUT /v1/txn``.
 
-A transaction with an operation that writes goes through the log as one entry. One that only reads is a
-read, and so is one that is bound to fail whatever the data is: it is evaluated, since all of its failures
-are to be told, and nothing is proposed. The results of whole trees are told a little at a time.
+A transaction that writes is replicated as one log entry. A read-only transaction is served as a read.
+So is a transaction that must fail whatever the data is: it is evaluated so that all its errors can be
+reported, but it is not proposed. Large results are encoded in steps.
 """
 
 from __future__ import annotations
@@ -58,30 +58,29 @@ _READ_TAIL: Final = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyL
 _RESULTS: Final = b'{"Results":['
 _NO_RESULTS: Final = b'{"Results":null,'
 _PAIRS_AT_ONCE: Final = 128
-"""An answer with more is told a little at a time."""
+"""A response with more entries is encoded in steps."""
 _PAIRS_IN_A_STEP: Final = 8
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 
 
 class TxnRoute:
-    """The handler."""
+    """The handler for ``/v1/txn``."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare it."""
+        """Return the transaction route."""
         parameters = (*READING, IDEMPOTENCY_KEY)
-        summary = (
-            "Do several operations in one step: all of them, or none"  # compiled, ``run`` has none
-        )
+        # Compiled functions have no docstring to take the summary from.
+        summary = "Execute several operations atomically"
         route = Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, summary=summary)
         return (route._replace(needs=if_large(Access.READ, "key", "service", "node")),)
 
     def run(self, request: Request) -> Read | Write:
-        """Do several operations in one step: all of them, or none."""
+        """Execute several operations atomically."""
         settings = self._settings
-        gathered = _Gathered(settings)
+        builder = _TxnBuilder(settings)
         try:
             items = _items(load(request.body))
             if len(items) > settings.txn_ops_max:
@@ -91,32 +90,32 @@ class TxnRoute:
                     f"Transaction contains too many operations ({bound}). The setting is txn_ops_max.",
                 )
             for item in items:
-                gathered.add(item)
+                builder.add(item)
         except ValueError as error:
             raise Refusal(400, f"Failed to parse body: {error}") from error
-        return gathered.operation(request.options)
+        return builder.operation(request.options)
 
 
 def _items(document: Any) -> list[Any]:
     if document is None:
         return []
     if not isinstance(document, list):
-        raise ValueError(  # noqa: TRY004  # the client's mistake
+        raise ValueError(  # noqa: TRY004  # invalid input, not a bug
             f"json: cannot unmarshal {kind_of(document)} into Go value of type api.TxnOps"
         )
     return document
 
 
-class _Gathered:
-    """The operations of one body, as they come."""
+class _TxnBuilder:
+    """Collects and validates the operations in a request body."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
         self._fields = FieldChecker()
         self._ops: list[TxnOp] = []
-        self._doomed: dict[int, str] = {}
-        """Operations that fail whatever the data is, and why. Their verb is ``UNKNOWN``."""
-        self._refused: list[tuple[int, str]] = []
+        self._failing: dict[int, str] = {}
+        """The error messages of operations that always fail, by position. Their verb is ``UNKNOWN``."""
+        self._invalid: list[tuple[int, str]] = []
         self._writes = False
 
     def add(self, item: Any) -> None:
@@ -150,24 +149,24 @@ class _Gathered:
                 if verb in ADDING_VERBS:  # a record above the limits can still be deleted
                     bodies.check_limits(record)
             except Refusal as refusal:
-                self._refuse(str(refusal))
-        # What is looked up needs its id alone, and a record needs a name.
+                self._mark_invalid(str(refusal))
+        # A lookup needs only the ID, but a record must have a name.
         elif isinstance(record, Node):
             record = record._replace(name=record.name or record.node_id)
         elif isinstance(record, Service):
             record = record._replace(name=record.name or record.service_id)
         op = TxnOp(verb, b"", index=index, record=AnyRecord.of(record))
         if verb not in _RECORD_VERBS:
-            self._doom(f"unknown {kind} verb {quote(shown)}", writes=True)
+            self._add_failing(f"unknown {kind} verb {quote(shown)}", writes=True)
         elif _is_possible(op):
             self._append(op, writes=verb != Verb.GET)
         elif verb == Verb.GET:
-            self._doom(f"{_subject(op)} doesn't exist", writes=False)
+            self._add_failing(f"{_subject(op)} doesn't exist", writes=False)
         else:
-            self._doom(f"{_subject(op)} needs a node and an id, without NUL", writes=True)
+            self._add_failing(f"{_subject(op)} needs a node and an id, without NUL", writes=True)
 
-    def _doom(self, what: str, *, writes: bool) -> None:
-        self._doomed[len(self._ops)] = what
+    def _add_failing(self, what: str, *, writes: bool) -> None:
+        self._failing[len(self._ops)] = what
         self._append(TxnOp(Verb.UNKNOWN, b""), writes=writes)
 
     def _add_kv(self, members: Members) -> None:
@@ -195,118 +194,120 @@ class _Gathered:
         if len(key) > settings.key_bytes_max:
             raise Refusal(400, errors.key_too_long(len(key), settings))
         if not key and verb is not Verb.DELETE_TREE:
-            self._refuse("Must provide key")
+            self._mark_invalid("Must provide key")
         if session:
-            with suppress(Refusal):  # told when it is looked for
+            with suppress(Refusal):  # an invalid ID is reported when the operation runs
                 session = canonical(session)
         if verb is Verb.UNKNOWN:
-            self._doomed[len(self._ops)] = f"unknown KV verb {quote(shown)}"
+            self._failing[len(self._ops)] = f"unknown KV verb {quote(shown)}"
         op = TxnOp(verb, key, value, flags, index, session)
         self._append(op, writes=verb in WRITING_VERBS)
 
-    def _refuse(self, what: str) -> None:
-        self._refused.append((len(self._ops), what))
+    def _mark_invalid(self, what: str) -> None:
+        self._invalid.append((len(self._ops), what))
 
     def _append(self, op: TxnOp, *, writes: bool) -> None:
         self._ops.append(op)
         self._writes |= writes
 
     def operation(self, options: Options) -> Read | Write:
-        """Say what is to be done.
+        """Return the read or write that executes the transaction.
 
         Raises:
-            Refusal: It only reads, and the options say how in a way that makes no sense.
+            Refusal: The transaction is read-only and its read options are invalid.
         """
-        ops, refused = tuple(self._ops), tuple(self._refused)
+        ops, invalid = tuple(self._ops), tuple(self._invalid)
         reads = any(op.verb in _READING or op.record is not None for op in ops)
         command = Txn(ops, self._settings.txn_read_bytes_max if reads else 0)
-        telling = _Telling(
-            command, self._doomed, refused, self._settings.datacenter, options.pretty
+        encoder = _TxnEncoder(
+            command, self._failing, invalid, self._settings.datacenter, options.pretty
         )
-        if self._writes and not refused and not self._doomed:
-            return Write(command, partial(_written, telling))
-        evaluate = partial(self._evaluate, telling)
+        if self._writes and not invalid and not self._failing:
+            return Write(command, partial(_written, encoder))
+        evaluate = partial(self._evaluate, encoder)
         return Read(options.fresh() if self._writes else options.judged(), evaluate)
 
     def _evaluate(
-        self, telling: _Telling, store: ReadableStore, view: ReadView, options: Options
+        self, encoder: _TxnEncoder, store: ReadableStore, view: ReadView, options: Options
     ) -> Response | Listing:
-        command = telling.command
+        command = encoder.command
         head, tail = VARY + JSON_TYPE, b""
         if not self._writes:
             known = b"true" if view.known_leader else b"false"
             head = _READ_HEAD % (known, view.last_contact_ms, options.effective)
             tail = _READ_TAIL % (view.last_contact_ms * 1_000_000, known)
-        if telling.refused:
-            return _answer(head, telling.body(TxnOutcome((), ()), tail))
+        if encoder.invalid:
+            return _response(head, encoder.body(TxnOutcome((), ()), tail))
         judge_transaction(store, command)
         if any(map(_may_be_long, command.ops)):
-            return Listing(_Evaluation(telling, tail), lambda made: _answer(head, made.body))
-        return _answer(head, telling.body(store.evaluate(command), tail))
+            return Listing(_Evaluation(encoder, tail), lambda made: _response(head, made.body))
+        return _response(head, encoder.body(store.evaluate(command), tail))
 
 
-# -- answering ------------------------------------------------------------------------------------
+# -- responses ------------------------------------------------------------------------------------
 
 
-def _written(telling: _Telling, result: Result) -> Response | Steps[Response]:
+def _written(encoder: _TxnEncoder, result: Result) -> Response | Steps[Response]:
     outcome, head = result.value, _WRITE_HEAD % result.index
-    assert isinstance(outcome, TxnOutcome), "what a transaction gives"
+    assert isinstance(outcome, TxnOutcome), "a transaction returns a TxnOutcome"
     if len(outcome.pairs) <= _PAIRS_AT_ONCE:
-        return _answer(head, telling.body(outcome, b""))
-    return _long_answer(head, telling, outcome)
+        return _response(head, encoder.body(outcome, b""))
+    return _large_response(head, encoder, outcome)
 
 
-def _long_answer(head: bytes, telling: _Telling, outcome: TxnOutcome) -> Steps[Response]:
-    """That is no list: it needs no store, and nothing may refuse it now that it has taken effect."""
+def _large_response(head: bytes, encoder: _TxnEncoder, outcome: TxnOutcome) -> Steps[Response]:
+    """Encode a large result in steps. Unlike a list, it must not be rejected, because it has taken
+    effect.
+    """
     body = Body(sys.maxsize, ARRAY, "")
-    for count, _ in enumerate(telling.steps(outcome, b"", body)):
+    for count, _ in enumerate(encoder.steps(outcome, b"", body)):
         if count % _PAIRS_IN_A_STEP == 0:
             body.gather()
             yield
-    return _answer(head, body.finish()[0])
+    return _response(head, body.finish()[0])
 
 
 def _may_be_long(op: TxnOp) -> bool:
-    """Whether it looks at a whole tree, or for the id of a node among all."""
+    """Whether an operation scans a whole prefix, or searches all nodes for an ID."""
     node = None if op.record is None else op.record.node
     return op.verb in _TREES or (node is not None and bool(node.node_id))
 
 
-def _answer(head: bytes, body: bytes) -> Response:
-    """Answer with results, 200, or with everything that failed, 409."""
+def _response(head: bytes, body: bytes) -> Response:
+    """Return 200 for a body with results, or 409 for one with errors."""
     return Response(409 if body.startswith(_NO_RESULTS) else 200, head, body)
 
 
-class _Telling(NamedTuple):
-    """How the outcome of one transaction is told."""
+class _TxnEncoder(NamedTuple):
+    """Encodes the outcome of one transaction."""
 
     command: Txn
-    doomed: Mapping[int, str]
-    refused: tuple[tuple[int, str], ...]
-    """Operations that cannot be: if there are any, only they are told."""
+    failing: Mapping[int, str]
+    invalid: tuple[tuple[int, str], ...]
+    """The positions and messages of invalid operations. If there are any, no other errors are reported."""
     datacenter: str
     pretty: bool
 
     def layout(self, outcome: TxnOutcome, tail: bytes) -> Layout:
-        """Return what stands around the results; a failure has none. ``tail``: further members."""
-        told = self.refused or [
-            (each.op, self.doomed.get(each.op) or _what(self.command, each))
+        """Return the JSON around the results, or the errors of a failure. ``tail`` holds further fields."""
+        failures = self.invalid or [
+            (each.op, self.failing.get(each.op) or _error_message(self.command, each))
             for each in outcome.errors
         ]
-        if told:
-            failed = dump_json([{"OpIndex": position, "What": what} for position, what in told])
+        if failures:
+            failed = dump_json([{"OpIndex": position, "What": what} for position, what in failures])
             return Layout(empty=b'%b"Errors":%b%b}' % (_NO_RESULTS, failed, tail))
         closing = b'],"Errors":null%b}' % tail
         return Layout(_RESULTS, b",", closing, _RESULTS + closing)
 
     def body(self, outcome: TxnOutcome, tail: bytes) -> bytes:
-        """Tell it in one go."""
+        """Encode the whole response body at once."""
         layout = self.layout(outcome, tail)
         results = b",".join(_results(outcome, self.datacenter))
         return layout.opening + results + layout.closing if results else layout.empty
 
     def steps(self, outcome: TxnOutcome, tail: bytes, body: Body) -> Steps[None]:
-        """Tell it a result at a time."""
+        """Encode the response into ``body``, one result per step."""
         layout = body.layout = self.layout(outcome, tail)
         if self.pretty and layout.opening == _RESULTS:
             opening, _, closing = prettify(_RESULTS + b"0" + layout.closing).partition(b"0")
@@ -317,32 +318,32 @@ class _Telling(NamedTuple):
 
 
 class _Evaluation:
-    """A transaction on whole trees that is not proposed: run and told a little at a time, as a list is."""
+    """A list query that evaluates and encodes a large, unreplicated transaction in steps."""
 
-    def __init__(self, telling: _Telling, tail: bytes) -> None:
-        self._telling = telling
+    def __init__(self, encoder: _TxnEncoder, tail: bytes) -> None:
+        self._encoder = encoder
         self._tail = tail
 
     def __hash__(self) -> int:
         return id(self)
 
     def moment(self, store: ReadableStore) -> Moment:
-        """See ``lists.Question``."""
+        """Return the store state that the result depends on."""
         return store.moment
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
-        """See ``lists.Question``; a transaction has a bound of its own."""
+        """Start the evaluation. ``txn_read_bytes_max`` applies instead of the size limit for lists."""
         body = Body(sys.maxsize, ARRAY, "")
         return body, self._steps(view, body)
 
     def _steps(self, view: View, body: Body) -> Steps[int]:
-        outcome = yield from view.evaluating(self._telling.command)
-        yield from self._telling.steps(outcome, self._tail, body)
+        outcome = yield from view.evaluating(self._encoder.command)
+        yield from self._encoder.steps(outcome, self._tail, body)
         return 0  # the response has no index
 
 
 def _results(outcome: TxnOutcome, datacenter: str) -> Iterator[bytes]:
-    """Yield what the operations returned, in their order."""
+    """Yield the encoded results in the order of the operations."""
     at = 0
     for position, record in outcome.records:
         yield from map(_pair_json, outcome.pairs[at:position])
@@ -360,14 +361,14 @@ def _record_json(record: AnyRecord, datacenter: str) -> Json:
         case Node() as node:
             return {"Node": node_json(node, datacenter)}
         case Service() as service:
-            # Unlike everywhere else, Consul says null for no tags.
+            # Only in transactions does Consul return null for an empty list of tags.
             return {"Service": service_json(service) | {"Tags": service.tags or None}}
         case Check() as check:
             return {"Check": check_json(check) | {"ServiceTags": check.service_tags or None}}
 
 
 def _subject(op: TxnOp) -> str:
-    """Name what an operation is on."""
+    """Describe the target of an operation, for error messages."""
     if op.record is None:
         return f"key {quote(op.key.decode('utf-8', 'replace'))}"
     match op.record.one:
@@ -380,8 +381,8 @@ def _subject(op: TxnOp) -> str:
             return f"check {quote(check.check_id)} on node {quote(check.node)}"
 
 
-def _what(command: Txn, problem: TxnError) -> str:
-    """Say why an operation failed, in Consul's words."""
+def _error_message(command: Txn, problem: TxnError) -> str:
+    """Return Consul's error message for a failed operation."""
     op = command.ops[problem.op]
     key, subject = quote(op.key.decode("utf-8", "replace")), _subject(op)
     match problem.reason:

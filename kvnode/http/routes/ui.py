@@ -1,4 +1,4 @@
-"""The web page, and ``/``."""
+"""Serves the web UI and ``/``."""
 
 from __future__ import annotations
 
@@ -28,40 +28,40 @@ _UI_HEAD = (
 
 @cache
 def ui_files() -> dict[bytes, tuple[bytes, bytes]]:
-    """Load the web page's files once: name -> (header lines, content)."""
+    """Load the web UI's files once, and return the header lines and the content by file name."""
     files = {}
     for item in resources.files("kvnode.ui").iterdir():
         kind = _TYPES.get(item.name.rpartition(".")[2])
         if kind is not None:
             content = item.read_bytes()
             tag = blake2b(content, digest_size=12).hexdigest().encode()
-            # The files carry no version in their names: ask each time, answer 304 when unchanged.
+            # The file names are not versioned, so browsers must revalidate; an unchanged file gets 304.
             head = kind + _UI_HEAD + b'ETag: "%b"\r\nCache-Control: no-cache\r\n' % tag
             files[item.name.encode()] = (head, content)
     return files
 
 
 class PageRoutes:
-    """The handlers."""
+    """The handlers for the web UI."""
 
     def __init__(self, *, ui: bool, root: bool = True) -> None:
-        """Read the files now, so that no request touches the disk. ``root``: serve ``/``, too."""
+        """Load the files now, so that no request reads the disk. ``root`` also enables the route ``/``."""
         self._root = root
         self._files = ui_files() if ui else {}
 
     def routes(self) -> tuple[Route, ...]:
-        """Declare them."""
+        """Return the routes of the web UI."""
         page = Route("GET", "/ui/", self.page, needs=anybody)
         return (page, Route("GET", "/", self.root, needs=anybody)) if self._root else (page,)
 
     def root(self, request: Request) -> Response:
-        """Go to the web page; without one, Consul's words."""
+        """Redirect to the web UI, or return "Consul Agent" if the UI is disabled."""
         if self._files:
             return redirect("GET", b"/ui/")
         return Response(200, TEXT_TYPE, b"Consul Agent")
 
     def page(self, request: Request) -> Response:
-        """Read a file of the web page."""
+        """Read a file of the web UI."""
         found = self._files.get(request.rest or b"index.html")
         if found is None:
             return own_text(404, "no such page")

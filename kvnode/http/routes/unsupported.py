@@ -1,7 +1,7 @@
-"""Parts of Consul that have no counterpart here, and what its clients expect to hear of them.
+"""Stubs for the parts of Consul's API that kvnode lacks, with the responses that Consul's clients
+expect.
 
-There is no gossip, so nobody has network coordinates; and no older form of access rules than tokens, policies
-and roles.
+There are no network coordinates, because there is no gossip. The legacy ACL API does not exist either.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _NO_COORDINATES: Final = json_answer(
 
 
 def routes() -> tuple[Route, ...]:
-    """Declare them."""
+    """Return the stub routes."""
     acl, coordinate = ("GET", "PUT", "POST", "DELETE"), "/v1/coordinate/"
     return (
         Route("PUT", "/v1/agent/token/", disabled, needs=anybody),
@@ -39,27 +39,27 @@ def routes() -> tuple[Route, ...]:
 
 
 def _no_datacenters(_request: Request) -> Response:
-    """List coordinates of datacenters: there are none."""
+    """List the network coordinates of datacenters (always empty)."""
     return json_answer([])
 
 
 def _no_nodes(_request: Request) -> Response:
-    """List coordinates of nodes: there are none."""
+    """List the network coordinates of nodes (always empty)."""
     return _NO_COORDINATES
 
 
 def _no_node(_request: Request) -> Response:
-    """Read the coordinates of a node: there are none."""
+    """Read the network coordinates of a node (always 404)."""
     return Response(404, VARY)
 
 
 def disabled(_request: Request) -> Response:
-    """Refuse: there are no access rules."""
+    """Return Consul's "ACL support disabled" error."""
     raise Refusal(401, "ACL support disabled")
 
 
 def _acl(request: Request) -> Response:
-    """Refuse: there are no access rules."""
+    """Return an error for an ACL endpoint that kvnode does not support."""
     if request.rest.partition(b"/")[0] in _ACL_PARTS:
         return disabled(request)
     return Response(404, VARY)

@@ -1,17 +1,15 @@
-"""The two shells that read requests from sockets and write answers.
+"""The two HTTP servers that read requests from sockets and write responses.
 
-Every connection begins at ``fast``, which answers the KV routes straight from the bytes, without a task or a
-future. It takes only what cannot be misread (``heads``). At the first request that is anything else, the
-connection goes to ``app``, with all bytes not yet used; it comes back with a request for a key, if it is
-certain where the requests in between ended. Where many clients ask at a time, their requests are read
-together and their answers sent together (``batches``); for one that asks again at once, the loop stays awake
-(``polling``).
+Every connection starts on the fast path (``fast_path``), which serves the KV routes directly from the
+received bytes, without a task or a future. It accepts only unambiguous requests (``headers``). On any
+other request it hands the connection and the unread bytes to the aiohttp server. The connection returns
+with the next KV request, provided that the boundaries of the requests in between are certain. Under
+load, reads and writes are batched across connections (``io_batching``). For a single client that sends
+requests back to back, the event loop polls instead of sleeping (``busy_poll``).
 
-``app`` stands on aiohttp and serves every route. Two kinds of body exist only there: an answer in chunks,
-which are sent as the client takes them (``streams``), and a request that is received into a file
-(``uploads``). Requests with long bodies share each turn of the loop with everybody else
-(``kvnode.scheduling.budget``).
+``aiohttp_server`` serves every route. Only it supports chunked responses with backpressure
+(``streams``) and request bodies spooled to a file (``uploads``). Large bodies are parsed within a time
+budget (``kvnode.scheduling.budget``).
 
-Both count what they hold in one ``Gate``, and both get their answers from one ``Runner``, so that a client
-cannot tell them apart.
+Both servers share one ``Gate`` and one ``Runner``, so a client cannot tell them apart.
 """

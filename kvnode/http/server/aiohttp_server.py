@@ -1,8 +1,8 @@
-"""The complete shell: every route over aiohttp's low-level server.
+"""The aiohttp server, which serves every route.
 
-The low-level server, not ``web.Application``: aiohttp's router would decode and normalise the path
-before we see it, and Consul's rules about paths are exact. Here the request line arrives as
-the client wrote it, and ``router`` decides everything.
+It uses aiohttp's low-level server instead of ``web.Application``, whose router would decode and
+normalize the path. Consul's path rules are exact, so ``router`` must see the request line as the client
+wrote it.
 """
 
 from __future__ import annotations
@@ -46,37 +46,38 @@ from kvnode.net.api_error import Refusal
 from kvnode.scheduling.budget import Share
 
 SERVER = "kvnode"
-"""The ``Server`` header of both shells."""
+"""The value of the ``Server`` header."""
 _METHODS = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"})
 WRITES = frozenset({"PUT", "POST", "DELETE"})
 _BAD_TARGET = Response(400, TEXT_TYPE, b"400 Bad Request: invalid request target")
-_SPARED = (b"/health", b"/metrics")
-"""Whoever asks whether an overloaded node lives must not be told to come back later."""
-_UNLIMITED = (*_SPARED, b"/v1/status/", b"/v1/operator/", b"/v1/session/renew/")
-"""What no client's own limit refuses: probes, the operator's way in, and what keeps locks alive."""
+_OVERLOAD_EXEMPT = (b"/health", b"/metrics")
+"""Paths that are served even under overload, so that probes and monitoring keep working."""
+_UNLIMITED = (*_OVERLOAD_EXEMPT, b"/v1/status/", b"/v1/operator/", b"/v1/session/renew/")
+"""Paths that are exempt from rate limits: probes, operator requests and session renewals."""
 _OPEN = b"/health"
-"""Probes of a kubelet show no certificate."""
+"""The prefix that needs no client certificate, because the kubelet's probes do not present one."""
 _NO_CERTIFICATE = Response(
     403,
     TEXT_TYPE,
-    b"a client certificate is required, of the CA in this node's --tls-ca-file; nothing was stored\n",
+    b"a client certificate is required (signed by a CA in --tls-ca-file); nothing was stored\n",
 )
 _LONG_BODY_BYTES = 1024
-"""A longer body is read only while this turn of the loop has time for it: see ``turns``. So many bytes
-may be 30 operations of a transaction."""
+"""A longer body is parsed only within the time budget of the current event-loop iteration. A body of
+this size can hold about 30 transaction operations.
+"""
 ENDINGS_MAX = 64
-"""Connections that are ended in one turn of the loop: each takes 40 µs, with its tasks."""
+"""Connections closed per event-loop iteration. Each takes about 40 µs, including its tasks."""
 ARRIVALS_MAX = 16
-"""Requests that had to wait, and begin in one turn."""
+"""Deferred requests started per event-loop iteration."""
 _REQUEST_S = 0.00015
-"""What a request costs in later turns, in its task."""
+"""The estimated CPU time that a request's task uses in later event-loop iterations."""
 
 GiveBack = Callable[[asyncio.Transport, str, bytes], bool]
-"""See ``fast.Hub.take_back``."""
+"""See ``fast_path.Hub.take_back``."""
 
 
 class App:
-    """The request handler of the aiohttp shell."""
+    """The request handler of the aiohttp server."""
 
     def __init__(
         self,
@@ -100,24 +101,24 @@ class App:
         self._uploads = Uploads(settings, gate)
         self._share = Share(settings.list_turn_s)
         self.endings = Batches(self._loop, ENDINGS_MAX)
-        """Thousands of clients may hang up at the same moment."""
+        """Closes connections in batches, because thousands of clients may disconnect at the same moment."""
         self.arrivals = Batches(self._loop, ARRIVALS_MAX)
-        """Or ask."""
+        """Starts requests in batches when many arrive at the same moment."""
         self._arriving = Share(settings.list_turn_s)
         self.closing = False
-        """Set while the server closes: every answer then ends its connection."""
+        """True during shutdown, when every response closes its connection."""
 
     def begin_close(self) -> None:
-        """End what would not end by itself."""
+        """Begin the shutdown by ending the endless streams."""
         self.closing = True
         self._streams.close()
 
     def is_crowded(self) -> bool:
-        """Whether a request that comes now has to wait in ``arrivals``."""
+        """Whether a new request must wait in ``arrivals``."""
         return self.arrivals.is_due or not self._arriving.has_time(_REQUEST_S)
 
     def build_server(self) -> _Server:
-        """Make the protocol factory; ``server()`` is one connection's protocol."""
+        """Create the protocol factory. Calling it returns the protocol for one connection."""
         settings = self.settings
         return _Server(
             self,
@@ -127,11 +128,11 @@ class App:
             max_line_size=settings.url_bytes_max,
             max_field_size=settings.header_bytes_max,
             max_headers=LINES_MAX,
-            auto_decompress=False,  # the bytes sent are the value
+            auto_decompress=False,  # store the body exactly as it was sent
         )
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer one request; never raises."""
+        """Handle one request. Errors are returned as responses."""
         started = self._loop.time()
         gate = self._gate
         close = self.closing
@@ -140,7 +141,7 @@ class App:
         response: Response | Stream
         raw_path, _, raw_query = _target(request).partition(b"?")
         v1 = not raw_path.startswith(b"/kv/") and raw_path.startswith(b"/v1")
-        refusal = gate.refusal() if not raw_path.startswith(_SPARED) else None
+        refusal = gate.refusal() if not raw_path.startswith(_OVERLOAD_EXEMPT) else None
         handler = request.protocol
         assert isinstance(handler, FullConnection), "made by this server"
         close |= handler.once
@@ -150,7 +151,7 @@ class App:
             if refusal is not None:
                 close = True
                 response = errors.refuse(refusal, v1=v1, write=method in WRITES)
-            elif self._is_stranger(request, raw_path):
+            elif self._lacks_certificate(request, raw_path):
                 label, response, close = "no_certificate", _NO_CERTIFICATE, True
             elif request.version < (1, 0) or not raw_path.startswith(b"/"):
                 label, response, close = "bad_request", _BAD_TARGET, True
@@ -165,7 +166,7 @@ class App:
                         response = errors.refuse(error, v1=v1, write=method in WRITES)
                         close |= request.can_read_body
                     except (Refusal, KvnodeError) as error:
-                        # The body was not received; what is still sent of it ends the connection.
+                        # The body was not read, so the connection cannot be reused.
                         response, close = errors.refuse(error, v1=v1, write=method in WRITES), True
                 else:
                     label, response = found
@@ -176,9 +177,9 @@ class App:
         finally:
             gate.leave()
         if len(response.body) > LARGE_ANSWER_BYTES:
-            # ``FullConnection`` gives it back when it was sent.
+            # ``FullConnection`` releases these bytes after sending the response.
             response = errors.admit(response, gate, v1=v1)
-        counted = method if method in _METHODS else "OTHER"  # a label must stay bounded
+        counted = method if method in _METHODS else "OTHER"  # limit the metric's label cardinality
         self._recorder.observe(label, counted, response.status, self._loop.time() - started)
         return self._reply(response, close=close or self.closing)
 
@@ -194,13 +195,13 @@ class App:
             secret = _secret_of(request, found.query)
             self.clients.admit(handler.client, secret, write=request.method in WRITES)
 
-    def _is_stranger(self, request: web.BaseRequest, raw_path: bytes) -> bool:
-        """Whether a client shows no certificate where one is needed."""
+    def _lacks_certificate(self, request: web.BaseRequest, raw_path: bytes) -> bool:
+        """Whether the request requires a client certificate and the client presented none."""
         is_open = not self.settings.clients_verified or raw_path.startswith(_OPEN)
         return not is_open and not request.get_extra_info("peercert")
 
     async def _open(self, stream: Stream, *, v1: bool) -> Response | Stream:
-        """Let an endless stream begin, unless there are too many."""
+        """Return the stream, or an overload error if it is endless and ``streams_max`` is reached."""
         refusal = self._gate.stream_refusal() if stream.endless else None
         if refusal is None:
             return stream
@@ -211,7 +212,9 @@ class App:
         self, handler: FullConnection, request: web.BaseRequest, stream: Stream,
         label: str, started: float, close: bool,
     ) -> web.StreamResponse:  # fmt: skip
-        """Send an answer in chunks. A finite one is counted when it has ended."""
+        """Send a chunked response. The metrics record an endless stream at its start, others at their
+        end.
+        """
         reply = web.StreamResponse(status=stream.status, headers=self._headers(stream.head))
         if close or self.closing:
             reply.force_close()
@@ -235,8 +238,8 @@ class App:
             Refusal, KvnodeError: The body cannot be received.
         """
         if found.route.upload:
-            # Before it takes room.
-            await self._runner.judge(found.route, _seen(request, found, b""))
+            # Authorize before the upload uses disk space.
+            await self._runner.judge(found.route, _to_request(request, found, b""))
             async with self._uploads.receive(request) as upload:
                 handler.begin(waits=True)
                 return await self._run(request, found, b"", upload)
@@ -258,12 +261,12 @@ class App:
     ) -> Response | Stream:
         route = found.route
         try:
-            return await self._runner.run(route, _seen(request, found, body, upload))
-        except Exception as error:  # noqa: BLE001  # turned into an answer, and logged when unknown
+            return await self._runner.run(route, _to_request(request, found, body, upload))
+        except Exception as error:  # noqa: BLE001  # becomes the response; logged if unexpected
             return errors.refuse(error, v1=route.v1, write=request.method in WRITES)
 
     async def _read_body(self, request: web.BaseRequest, found: Match) -> bytes:
-        """Read a whole body, counting its bytes whether or not it said its length."""
+        """Read the whole body, enforcing the size limit with or without a Content-Length."""
         if not request.can_read_body:
             return b""
         route = found.route
@@ -292,18 +295,18 @@ class App:
     def _oversize(
         self, request: web.BaseRequest, found: Match, length: int | None, limit: int
     ) -> Refusal:
-        """Refuse a body; a mistake in the parameters is reported first, as in Consul."""
+        """Return the error for an oversized body. An invalid parameter takes precedence, as in Consul."""
         route = found.route
         if route.large_body:
             try:
-                route.handler(_seen(request, found, b""))
+                route.handler(_to_request(request, found, b""))
             except Refusal as refusal:
                 return refusal
         setting = "kv_max_value_size" if route.large_body else "txn_max_req_len"
         return errors.too_large(length, limit, setting)
 
     def answer_bad_request(self, reason: str) -> web.Response:
-        """Refuse a request that is not HTTP, and end the connection."""
+        """Reject a request that is not valid HTTP, and close the connection."""
         first_line = reason.strip().partition("\n")[0]
         response = Response(400, TEXT_TYPE, f"400 Bad Request: {first_line}".encode())
         if first_line.startswith(f"Got more than {self.settings.url_bytes_max} bytes"):
@@ -314,7 +317,7 @@ class App:
             response = LONG_HEAD
         self._recorder.observe("bad_request", "OTHER", response.status, 0.0)
         reply = self._reply(response, close=True)
-        reply.headers["Connection"] = "close"  # aiohttp takes such a request for HTTP/1.0
+        reply.headers["Connection"] = "close"  # aiohttp treats such a request as HTTP/1.0
         return reply
 
     def _reply(self, response: Response, *, close: bool) -> web.Response:
@@ -333,7 +336,7 @@ class App:
 
 
 class FullConnection(web.RequestHandler):
-    """One connection of the full shell."""
+    """A client connection that the aiohttp server handles."""
 
     def __init__(self, app: App, gate: Gate, server: web.Server, **settings: Any) -> None:
         super().__init__(server, **settings)
@@ -341,49 +344,49 @@ class FullConnection(web.RequestHandler):
         self._gate = gate
         self._limits = app.settings
         self.once = False
-        """Let in above the bound, for one request."""
+        """True if the connection exceeds a connection limit and may send only one request."""
         self.client = ""
-        """Its address, where single clients have limits and this connection counts."""
+        """The client's address if the connection counts toward a per-client limit, otherwise empty."""
         self.give_back: GiveBack | None = None
-        """Offers the connection to the lean shell; None: that would not take it."""
+        """Offers the connection to the fast path. None if the fast path would not accept it."""
         self._missing = 0
-        """See ``heads.missing_after``."""
+        """Body bytes still expected; see ``headers.missing_after``."""
         self._waits = False
-        """What is in progress may take minutes: a blocking query, or a stream without an end."""
-        self._has_asked = False
-        """The client has closed its side and gets its answers."""
+        """True if the current request may take minutes: a blocking query or an endless stream."""
+        self._is_half_closed = False
+        """True if the client has half-closed the connection and still gets its responses."""
         self._received = b""
-        """Bytes that wait for a turn with time."""
+        """Received bytes that are deferred to a later event-loop iteration."""
         self._head_bytes = 0
         self._head_timer: asyncio.TimerHandle | None = None
-        self._given_up: asyncio.TimerHandle | None = None
-        """Ends a connection whose last bytes are thrown away."""
+        self._linger_timer: asyncio.TimerHandle | None = None
+        """The timer that closes the connection while further input is discarded."""
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes; a few may have to wait for those of others."""
+        """Process received bytes, or defer a small request if the server is busy."""
         if not self._received and may_wait(data) and self._app.is_crowded():
             self._received = data
             self._app.arrivals.add(self._read, self.cut)
         else:
             data, self._received = self._received + data, b""
-            self._take_in(data)
+            self._process(data)
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a request has come that waits for those of others."""
+        """Whether a received request has been deferred."""
         return bool(self._received)
 
     def _read(self) -> None:
         data, self._received = self._received, b""
         if data and self.transport is not None:
-            self._take_in(data)
+            self._process(data)
 
-    def _take_in(self, data: bytes) -> None:
-        """Take bytes; a head may neither take for ever nor grow without a bound.
+    def _process(self, data: bytes) -> None:
+        """Parse received bytes, and limit the total size and the arrival time of the request headers.
 
-        aiohttp bounds each line and their number, but neither the whole nor the time.
+        aiohttp limits only the length of each line and the number of lines.
         """
-        if self._given_up is not None or (data and self._goes_back(data)):
+        if self._linger_timer is not None or (data and self._goes_back(data)):
             return
         super().data_received(data)
         if not self._is_idle() or self.transport is None:
@@ -399,9 +402,10 @@ class FullConnection(web.RequestHandler):
             )
 
     def _goes_back(self, data: bytes) -> bool:
-        """Let the lean shell go on, if these bytes begin a request for a key and nothing is left here.
+        """Return the connection to the fast path if it is idle and ``data`` begins a KV request.
 
-        Clients ask for everything over the same few connections, and here a key costs four times as much.
+        Clients send all their requests over a few connections, and a KV request costs four times as
+        much here.
         """
         is_between = self._missing == 0 and self._waiter is not None and not self._waiter.done()
         self._missing = missing_after(data, self._missing)
@@ -410,34 +414,35 @@ class FullConnection(web.RequestHandler):
             return False
         if transport.get_write_buffer_size() or not give_back(transport, self.client, data):
             return False
-        self.transport, self.client = None, ""  # so it is not closed, and goes on to be counted
+        self.transport, self.client = None, ""  # keeps it open and counted for its client
         self._gate.connections += 1
         self.connection_lost(None)
         return True
 
     def begin(self, *, waits: bool) -> None:
-        """Answer a request; ``waits``: that may take minutes."""
+        """Note the start of a request. ``waits`` is true if it may take minutes."""
         self._waits = waits
-        if self._has_asked and not self._is_complete():
-            self.force_close()  # the rest of its body will never come
-        elif self._has_asked and waits:
+        if self._is_half_closed and not self._is_complete():
+            self.force_close()  # the rest of the body will never arrive
+        elif self._is_half_closed and waits:
             self._wait_no_longer()
 
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp's lets the transport close
-        """Keep the connection until it is its turn to end."""
+        """Keep the connection open until its half-close is processed in a batch."""
         transport = self.transport
         self._read()
-        if transport is not None and self.transport is None:  # the lean shell has it now
+        # the fast path has taken the connection
+        if transport is not None and self.transport is None:
             return bool(cast("asyncio.Protocol", transport.get_protocol()).eof_received())
-        self._app.endings.add(self._hear_no_more, self.cut)
+        self._app.endings.add(self._handle_half_close, self.cut)
         return True
 
-    def _hear_no_more(self) -> None:
-        """Answer what was asked completely before the client closed its side, as the lean shell does."""
+    def _handle_half_close(self) -> None:
+        """After a half-close, respond to the requests that arrived completely, as the fast path does."""
         if self.transport is None:
             return
-        self._has_asked = not self._is_idle() and self._is_complete()
-        if not self._has_asked:
+        self._is_half_closed = not self._is_idle() and self._is_complete()
+        if not self._is_half_closed:
             self.transport.close()
             return
         self._close_after_last()
@@ -445,17 +450,17 @@ class FullConnection(web.RequestHandler):
             self._wait_no_longer()
 
     def _is_complete(self) -> bool:
-        """Whether the request in progress was received whole; one that is only about to begin tells later."""
+        """Whether the current request has fully arrived. ``begin`` checks one that has not started yet."""
         request = self._current_request
         return request is None or request.content.is_eof()
 
     def _wait_no_longer(self) -> None:
-        """Nobody closes its side and then waits for minutes: what is not answered soon has no reader."""
-        if self._given_up is None:
+        """Close the connection soon: a client that half-closes during a long wait has most likely gone."""
+        if self._linger_timer is None:
             self._linger()
 
     def _linger(self) -> None:
-        self._given_up = asyncio.get_running_loop().call_later(
+        self._linger_timer = asyncio.get_running_loop().call_later(
             LINGER_S, self._app.endings.add, self.force_close, self.cut
         )
 
@@ -464,7 +469,7 @@ class FullConnection(web.RequestHandler):
         return not self._messages and (self._waiter is not None or self._request_count == 0)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Forget the connection. One that its client has reset has not had its turn to end yet."""
+        """Release the connection. After a reset, this is deferred to a batch."""
         self._head_is_complete()
         if exc is None:
             self._forget(None)
@@ -472,8 +477,8 @@ class FullConnection(web.RequestHandler):
             self._app.endings.add(partial(self._forget, exc), self.cut)
 
     def _forget(self, exc: BaseException | None) -> None:
-        if self._given_up is not None:
-            self._given_up.cancel()
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
         self._gate.mark_quick(self)
         super().connection_lost(exc)
 
@@ -484,7 +489,7 @@ class FullConnection(web.RequestHandler):
             self._head_timer = None
 
     def _give_up(self, response: Response) -> None:
-        """End a connection whose request never came; what is still sent of it is thrown away for a while."""
+        """Send an error for a request that did not arrive properly, discard input briefly, and close."""
         self._head_is_complete()
         transport = self.transport
         if transport is not None:
@@ -496,18 +501,20 @@ class FullConnection(web.RequestHandler):
             self._linger()
 
     def cut(self) -> None:
-        """End the connection at once."""
+        """Abort the connection."""
         if self.transport is not None:
             self.transport.abort()
 
     def _close_after_last(self) -> None:
-        if self._has_asked and not self._messages:
+        if self._is_half_closed and not self._messages:
             self.close()
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Send an answer; whoever does not take a large one in time is cut."""
+        """Send a response. Disconnect a client that does not read a large one within
+        ``write_timeout_s``.
+        """
         self._close_after_last()
         size = len(resp.body) if isinstance(resp, web.Response) and resp.body else 0  # type: ignore[arg-type]
         if size <= LARGE_ANSWER_BYTES:
@@ -531,20 +538,20 @@ class FullConnection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Answer what could not be parsed as HTTP at all.
+        """Respond to a request that could not be parsed as HTTP.
 
-        aiohttp would log a traceback for each; here whoever scans the port only moves a counter.
+        aiohttp would log a traceback for each one. Here a port scan only increments a counter.
         """
         if request.writer.output_size > 0:
-            raise ConnectionError("an answer was already begun")
+            raise ConnectionError("the response has already started")
         return self._app.answer_bad_request(message or "malformed request")
 
 
 class _Server(web.Server):
-    """Gives connections back to the gate; ``fast.Connection`` counted them when they were made."""
+    """Releases closed connections from the ``Gate``, where ``fast_path.Connection`` counted them."""
 
     def __init__(self, app: App, gate: Gate, **settings: Any) -> None:
-        # A client that hangs up ends its waiting.
+        # A disconnect cancels the handler, which ends a blocking query.
         super().__init__(app.handle, handler_cancellation=True, **settings)
         self._app = app
         self._gate = gate
@@ -563,10 +570,10 @@ class _Server(web.Server):
             self._app.clients.disconnect(handler.client)
 
 
-def _seen(
+def _to_request(
     request: web.BaseRequest, found: Match, body: bytes, upload: Upload | None = None
 ) -> Request:
-    """Return a request as the routes see it."""
+    """Convert an aiohttp request into the ``Request`` that handlers receive."""
     _, path, query = found
     secret = _secret_of(request, query)
     return Request(
@@ -582,7 +589,7 @@ def _secret_of(request: web.BaseRequest, query: bytes) -> str:
 
 
 def _target(request: web.BaseRequest) -> bytes:
-    """Return path and query as received; an absolute target loses scheme and authority."""
+    """Return the path and query as received, without the scheme and authority of an absolute target."""
     raw = request.raw_path.encode("utf-8", "surrogateescape")
     if raw[:7].lower() == b"http://":
         _, slash, rest = raw[7:].partition(b"/")

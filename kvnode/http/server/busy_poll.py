@@ -1,8 +1,8 @@
-"""The loop stays awake for a client that asks again at once.
+"""Busy polling, which keeps the event loop awake for a client that sends requests back to back.
 
-To put a process to sleep and wake it takes longer than to answer a get. So after answering a lone request the
-loop keeps looking at its sockets for a moment, but only while that pays: the request before came as soon,
-which takes a client on the same machine or very near. For all others the loop sleeps as ever.
+Putting a process to sleep and waking it takes longer than serving a get. So after responding to a lone
+request, the loop keeps polling its sockets for ``POLL_S``. It does so only if the previous request
+arrived within that time, which requires a client on the same machine or very close to it.
 """
 
 from __future__ import annotations
@@ -15,29 +15,31 @@ POLL_S: Final = 0.0001
 
 
 class Polling:
-    """Of one server."""
+    """The busy-polling state of one server."""
 
     def __init__(
         self,
         call_soon: Callable[[Callable[[], None]], object],
         clock: Callable[[], float] = perf_counter,
     ) -> None:
-        """Take the loop's ``call_soon``: while something is due, it does not sleep."""
+        """``call_soon`` is the event loop's method. The loop does not sleep while a callback is
+        scheduled.
+        """
         self._call_soon = call_soon
         self._clock = clock
         self._until = 0.0
-        """A request before this moment comes at once; 0: one has come."""
+        """The end of the polling window, or 0 if a request has arrived since the last response."""
         self._pays = False
         self._is_due = False
 
     def answered(self) -> None:
-        """No request is in progress any more."""
+        """Note that no request is in progress any more, and start polling if that is worthwhile."""
         self._until = self._clock() + POLL_S
         if self._pays and not self._is_due:
             self._poll()
 
     def asked(self) -> None:
-        """Bytes have come."""
+        """Note that bytes have arrived."""
         if self._until:
             self._pays = self._clock() < self._until
             self._until = 0.0

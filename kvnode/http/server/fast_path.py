@@ -1,11 +1,11 @@
-"""The lean shell: the KV routes straight from the socket, everything else handed to aiohttp.
+"""The fast path, which serves the KV routes directly from the socket and hands everything else to
+aiohttp.
 
-Every connection starts here. Requests that are plain in every respect (GET, PUT, POST or DELETE below
-one of the two KV prefixes, HTTP/1.1, a known length) are answered here by ``kv``'s call-backs, without
-a task or a future. At the first request that is anything else, the connection is given to aiohttp with
-all bytes not yet used. It comes back with a later request for a key.
+Every connection starts here. A simple request (GET, PUT, POST or DELETE under one of the two KV
+prefixes, HTTP/1.1, with a known length) is handled with callbacks, without a task or a future. On any
+other request, the connection and its unread bytes go to aiohttp. It returns with a later KV request.
 
-Only what cannot be misread is taken here (see ``heads``), so there is never a second opinion about where
+Only unambiguous requests are accepted (see ``headers``), so the two parsers never disagree about where
 a message ends.
 """
 
@@ -51,19 +51,19 @@ _STARTS: Final = tuple(
 )
 _LIVE: Final = b"/health/live"
 _CROWD: Final = 64
-"""With more requests in progress the next ones wait for a batch: thousands may come in one turn."""
+"""With more requests in progress, new ones are batched, because thousands may arrive in one iteration."""
 _START_BYTES: Final = max(map(len, _STARTS))
 _BUFFER_PAUSE_BYTES: Final = 64 * 1024
-"""More than this, waiting behind requests in progress, stops the reading."""
+"""Reading pauses when more than this is buffered behind requests in progress."""
 _WRITE_HIGH_BYTES: Final = 64 * 1024
 _COPIED_BYTES_MAX: Final = 64 * 1024
-"""A longer body is not put into one piece with its headers: copying 64 MiB takes longer than a turn may."""
+"""A larger body is written separately from its headers, because copying 64 MiB would stall the loop."""
 _SWEEP_S = 0.5
 _REFUSED_TIMEOUT_S = 5.0
-"""For how long a connection above the bound may take to hear that."""
+"""How long a connection above the limit stays open to receive its error."""
 _NEVER: Final = float("inf")
-_SPARED: Final = (PROBE, b"GET /metrics ")
-"""Who asks whether an overloaded node lives must not be told to come back later."""
+_OVERLOAD_EXEMPT: Final = (PROBE, b"GET /metrics ")
+"""Requests that are served even under overload, so that probes and monitoring keep working."""
 
 
 def _piece(data: bytes | bytearray, start: int, stop: int) -> bytes:
@@ -71,7 +71,9 @@ def _piece(data: bytes | bytearray, start: int, stop: int) -> bytes:
 
 
 class Hub:
-    """What the connections of one server share: parts, bounds, the date header, the sweep."""
+    """The state that all fast-path connections of a server share, and the timer that checks their
+    deadlines.
+    """
 
     def __init__(
         self,
@@ -83,8 +85,8 @@ class Hub:
         clients: ClientLimits | None,
         hand_over_to: Callable[[], FullConnection],
     ) -> None:
-        """Remember the parts. ``hand_over_to`` makes the full shell's protocol, which from then on
-        counts the connection as its own.
+        """``hand_over_to`` creates the aiohttp server's protocol, which takes over counting the
+        connection.
         """
         self.settings = settings
         self.router = router
@@ -104,15 +106,15 @@ class Hub:
         self.polling = Polling(self._loop.call_soon)
         self._node = settings.node_header.encode("latin-1", "replace")
         self._common = b""
-        """Header lines that every answer carries; the date in them is refreshed by the sweep."""
+        """The header lines of every response. The sweep refreshes their date."""
         self._sweeper: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Begin to sweep."""
+        """Start the periodic sweep."""
         self._sweep()
 
     def _sweep(self) -> None:
-        """Refresh the date; close who is idle or too slow. One timer for all connections."""
+        """Refresh the Date header and close idle or slow connections. One timer serves all connections."""
         self._common = b"X-Kvnode-Node: %b\r\nServer: kvnode\r\nDate: %b\r\n%b" % (
             self._node,
             formatdate(usegmt=True).encode(),
@@ -126,7 +128,7 @@ class Hub:
         self._sweeper = self._loop.call_later(_SWEEP_S, self._sweep)
 
     def encode(self, response: Response, *, last: bool, with_body: bool = True) -> bytes:
-        """Put an answer into bytes; ``last`` tells the client that the connection closes."""
+        """Serialize a response. ``last`` adds ``Connection: close``."""
         common = self._common
         if self._denies:
             response = Response(response.status, denying(response.head), response.body)
@@ -134,13 +136,13 @@ class Hub:
         return form(response, common + b"Connection: close\r\n" if last else common)
 
     def make_connection(self) -> asyncio.Protocol:
-        """Make the protocol of a new connection."""
+        """Create the protocol for a new connection."""
         return Connection(self)
 
     def take_back(self, transport: asyncio.Transport, client: str, data: bytes) -> bool:
-        """Go on with a connection of the full shell, if ``data`` begins a request that is answered here.
+        """Take a connection back from the aiohttp server if ``data`` begins a KV request.
 
-        It is counted already, for ``client`` as well.
+        The connection has already been counted, also toward the limit of ``client``.
         """
         if self.closing or not data.startswith(_STARTS):
             return False
@@ -152,18 +154,18 @@ class Hub:
         return True
 
     def begin_close(self) -> None:
-        """Close idle connections; the others close after their answers."""
+        """Close the idle connections. The others close after their pending responses."""
         self.closing = True
         for connection in list(self.connections):
             connection.finish()
 
     @property
     def unsent_bytes(self) -> int:
-        """How much of their answers clients have not taken yet."""
+        """The number of response bytes that are still buffered for all clients."""
         return sum([connection.unsent_bytes for connection in self.connections])
 
     def close(self) -> None:
-        """Cut what is left and stop the sweep."""
+        """Abort the remaining connections and stop the sweep."""
         if self._sweeper is not None:
             self._sweeper.cancel()
         for connection in list(self.connections):
@@ -171,7 +173,7 @@ class Hub:
 
 
 class Exchange:
-    """One request in progress on a connection, and the slot of its answer."""
+    """A request in progress on a connection, and its response once that is ready."""
 
     __slots__ = ("connection", "label", "method", "parked", "response", "size", "started")
 
@@ -188,7 +190,7 @@ class Exchange:
         """The handle of a blocking query."""
 
     def give_up(self) -> None:
-        """The client hung up: a blocking query stops, anything else goes on without it."""
+        """Cancel a blocking query after a disconnect. Other operations run to completion."""
         if self.parked is not None and self.response is None:
             hub = self.connection.hub
             hub.runner.cancel(self.parked)
@@ -196,11 +198,11 @@ class Exchange:
             hub.gate.body_bytes -= self.size
 
     def respond_prettified(self, response: Response) -> None:
-        """Take the answer for a client that wants it indented."""
+        """Accept the response to a ``?pretty`` request."""
         self.respond(prettified(response))
 
     def respond(self, response: Response) -> None:
-        """Take the answer; also called when the client is long gone."""
+        """Accept the response. This may be called after the client has disconnected."""
         assert self.response is None, "answered twice"
         connection = self.connection
         hub = connection.hub
@@ -217,16 +219,16 @@ class Exchange:
         try:
             connection.flush(now)
         except BaseException:
-            connection.abort()  # else the next answer would be taken for this one
+            connection.abort()  # otherwise the client would mistake the next response for this one
             raise
 
 
 class Connection(asyncio.Protocol):
-    """One client's connection, until it ends or is handed over.
+    """A client connection, until it closes or is handed to the aiohttp server.
 
-    Reads may run side by side; a write waits for everything before it and holds up everything after
-    it, so that a client that pipelines sees its own writes in order (RFC 9112 §9.3.2). Answers leave
-    in the order of the requests.
+    Pipelined reads may run concurrently. A write waits for all earlier requests and blocks all later
+    ones, so that a client sees its own writes in order (RFC 9112 §9.3.2). Responses are sent in request
+    order.
     """
 
     __slots__ = (
@@ -239,7 +241,7 @@ class Connection(asyncio.Protocol):
         "_last",
         "_leaving",
         "_need",
-        "_odd",
+        "_needs_aiohttp",
         "_outgoing",
         "_owed",
         "_pending",
@@ -247,7 +249,7 @@ class Connection(asyncio.Protocol):
         "_received",
         "_receiving",
         "_refusal",
-        "_strange",
+        "_restricted",
         "_transport",
         "_write_in_progress",
         "_writing_paused",
@@ -260,62 +262,62 @@ class Connection(asyncio.Protocol):
     def __init__(self, hub: Hub) -> None:
         self.hub = hub
         self.deadline = _NEVER
-        """Loop time at which ``expire`` is called."""
+        """The loop time after which ``expire`` is called."""
         self._received = b""
-        """Bytes that are read with those of other connections, in the next turn."""
+        """Received bytes that are processed in the next batch."""
         self._outgoing = b""
-        """Answers that leave with those of other connections, in the next turn."""
+        """Response bytes that are written in the next batch."""
         self._buffer = bytearray()
-        """Bytes received and not used yet; begins with the head of a request."""
+        """Received bytes that have not been consumed. They begin with a request line."""
         self._need = 0
-        """The buffer is not worth looking at before it holds so many bytes."""
+        """The buffer size that is needed before parsing can make progress."""
         self._held = 0
-        """How much of the gate's ``body_bytes`` the buffer stands for."""
+        """This connection's contribution to ``Gate.body_bytes``."""
         self._owed = 0
-        """How much of the gate's ``answer_bytes`` the transport's buffer stands for."""
+        """The write buffer's contribution to ``Gate.answer_bytes``."""
         self._pending: deque[Exchange] = deque()
-        """Requests in progress, in the order of their answers."""
+        """The requests in progress, in the order of arrival."""
         self._blocked = False
-        """The next request waits for those in progress, or for the client to take its answers."""
+        """True if the next request must wait for earlier ones, or for the client to read its responses."""
         self._consuming = False
         self._eof = False
-        """The client sends nothing more; complete requests in the buffer are still answered."""
-        self._odd = False
-        """The next request is for the full shell."""
+        """True after a half-close. Complete requests in the buffer are still served."""
+        self._needs_aiohttp = False
+        """True if the next request must go to the aiohttp server."""
         self._last = False
-        """No further request is taken: the connection closes when all answers are written."""
+        """True if no further request is accepted. The connection closes after the pending responses."""
         self._leaving = False
-        """Closing: only the transport's own buffer is still to be written."""
+        """True while closing, when only the transport's buffer remains to be written."""
         self.is_lost = False
-        """Answers fall on the floor."""
+        """True once the connection is gone. Responses are then discarded."""
         self._receiving = False
-        """The deadline counts from the first byte of a request."""
+        """True while a partial request is buffered. The deadline then counts from its first byte."""
         self._reading_paused = False
         self._writing_paused = False
         self._write_in_progress = False
         self._refusal: Overloaded | None = None
-        self._strange = False
+        self._restricted = False
         """The client lacks a required certificate or is restricted, so the aiohttp server must check it."""
         self.client = ""
-        """Its address, where single clients have limits and this connection counts."""
+        """The client's address if the connection counts toward a per-client limit, otherwise empty."""
         self._address = ""
         """The client's address for the audit log, looked up by the first request that needs it."""
         self._transport: asyncio.Transport = cast("asyncio.Transport", None)
 
-    # --- what the transport calls ----------------------------------------------------------
+    # --- transport callbacks ---------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the connection; one above the bound will be told so at its first request."""
+        """Count the connection. If it exceeds a limit, its first request gets an error."""
         self.attach(cast("asyncio.Transport", transport))
         hub = self.hub
         gate = hub.gate
         gate.connections += 1
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
-        self._strange = hub.settings.clients_verified and not self._transport.get_extra_info(
+        self._restricted = hub.settings.clients_verified and not self._transport.get_extra_info(
             "peercert"
         )
         if not hub.perimeter.is_default:
-            self._strange |= hub.perimeter.restricts_keys(address_of(transport))
+            self._restricted |= hub.perimeter.restricts_keys(address_of(transport))
         self._refusal = gate.connection_refusal()
         if self._refusal is None and hub.clients is not None:
             address = address_of(transport)
@@ -327,18 +329,18 @@ class Connection(asyncio.Protocol):
             self.deadline = hub.time() + _REFUSED_TIMEOUT_S
 
     def attach(self, transport: asyncio.Transport) -> None:
-        """Begin to wait for requests."""
+        """Start waiting for requests on a transport."""
         self._transport = transport
         self.hub.connections.add(self)
         self.deadline = self.hub.time() + self.hub.settings.idle_timeout_s
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Forget the connection. Proposals in progress go on; their answers fall on the floor."""
+        """Release the connection. Writes in progress continue, and their responses are discarded."""
         self.is_lost = True
         self._received = self._outgoing = b""
         for exchange in self._pending:
             if exchange.response is not None:
-                self._give_back(exchange.response)
+                self._release(exchange.response)
             exchange.give_up()
         self._pending.clear()
         self.hub.connections.discard(self)
@@ -346,29 +348,29 @@ class Connection(asyncio.Protocol):
         if self.client and self.hub.clients is not None:
             self.hub.clients.disconnect(self.client)
         self.hub.gate.mark_quick(self)
-        self._hold(0)
-        self._owe(0)
+        self._count_received(0)
+        self._count_unsent(0)
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes, with those of other connections if many send some."""
+        """Process received bytes, or defer them to a batch if many connections are active."""
         hub = self.hub
         hub.polling.asked()
         is_crowded = hub.batches.is_worthwhile or hub.gate.requests > _CROWD
         if is_crowded and not self._received and may_wait(data):
             self._received = data
             hub.batches.add(self._read, self.abort)
-        else:  # in one piece: what came before may hand the connection over
+        else:  # process both together, because the earlier bytes may hand the connection over
             data, self._received = self._received + data, b""
-            self._take_in(data)
+            self._process(data)
 
     def _read(self) -> None:
-        """Take the bytes that were kept for a batch."""
+        """Process the bytes that were deferred to a batch."""
         if self._received:
             data, self._received = self._received, b""
-            self._take_in(data)
+            self._process(data)
 
-    def _take_in(self, data: bytes) -> None:
-        """Answer the requests that these bytes complete."""
+    def _process(self, data: bytes) -> None:
+        """Start the requests that these bytes complete."""
         if self._last:
             return
         buffer = self._buffer
@@ -377,51 +379,51 @@ class Connection(asyncio.Protocol):
             return
         buffer += data
         if self._blocked or len(buffer) < self._need:
-            self._hold(len(buffer))
+            self._count_received(len(buffer))
             if self._blocked and len(buffer) > _BUFFER_PAUSE_BYTES:
                 self._pause_reading()
         else:
             self._consume(buffer)
 
     def eof_received(self) -> bool:
-        """Answer what was asked completely before the client closed its side."""
+        """After a half-close, respond to the requests that arrived completely."""
         self._read()
         self._send()
         protocol = self._transport.get_protocol()
-        if protocol is not self:  # the full shell has the connection now
+        if protocol is not self:  # the aiohttp server has taken the connection
             return bool(cast("asyncio.Protocol", protocol).eof_received())
         self._eof = True
         if self._pending and all(exchange.parked is not None for exchange in self._pending):
-            # Nobody closes its side and then waits for minutes: what is not answered soon has no reader.
+            # A client that half-closes during a blocking query has most likely gone, so close soon.
             self.deadline = self.hub.time() + LINGER_S
         if not (self._pending or self._writing_paused or self._leaving):
-            # To close takes 10 µs, and thousands of clients may go at the same moment.
+            # Closing takes 10 µs, and thousands of clients may disconnect at the same moment.
             self.hub.batches.add(self.finish, self.abort)
         return not self._leaving
 
     def pause_writing(self) -> None:
-        """The client does not take its answers: start nothing more for it."""
+        """Apply backpressure: start no further requests while the client does not read."""
         self._writing_paused = True
         now = self.hub.time()
         self.deadline = now + self.hub.settings.write_timeout_s
         self.hub.gate.mark_slow(self, now, self.abort)
-        self._owe(self._transport.get_write_buffer_size())
+        self._count_unsent(self._transport.get_write_buffer_size())
         self._pause_reading()
 
     def resume_writing(self) -> None:
-        """Go on."""
+        """Resume after the client has read its responses."""
         self._writing_paused = False
         self.hub.gate.mark_quick(self)
-        self._owe(0)
+        self._count_unsent(0)
         if not self._leaving:
             self._settle(self.hub.time())
 
     # --- requests --------------------------------------------------------------------------
 
     def _consume(self, data: bytes | bytearray) -> None:
-        """Start every request that is complete and may start; keep the rest."""
+        """Start every complete request that may start, and buffer the rest."""
         self._consuming = True
-        self._blocked = self._odd = False
+        self._blocked = self._needs_aiohttp = False
         self._need = used = 0
         size = len(data)
         while used < size:
@@ -437,12 +439,14 @@ class Connection(asyncio.Protocol):
         else:
             self._buffer = bytearray(data[used:] if used else data)
         if self._held or self._buffer:
-            self._hold(len(self._buffer))
+            self._count_received(len(self._buffer))
         if not self._pending and not self.is_lost:
             self._settle(self.hub.time(), consumed=True)
 
     def _take(self, data: bytes | bytearray, at: int, size: int) -> int:
-        """Start the request that begins at ``at`` and return its length; 0: not, or not yet."""
+        """Start the request at offset ``at`` and return its length, or return 0 if it cannot start here
+        now.
+        """
         pending = self._pending
         settings = self.hub.settings
         if self._last:
@@ -452,8 +456,8 @@ class Connection(asyncio.Protocol):
             return 0
         if self._refusal is not None:
             return self._refuse_connection(data, at)
-        if self._strange or not settings.fast_path:
-            return self._leave_to_full_shell()
+        if self._restricted or not settings.fast_path:
+            return self._leave_to_aiohttp()
         end = data.find(b"\r\n\r\n", at)
         if end < 0:
             return self._take_part(data, at, size)
@@ -465,24 +469,24 @@ class Connection(asyncio.Protocol):
         parts = _piece(data, at, line_end).split(b" ")
         facts = read_block(_piece(data, line_end + 2, end + 2))
         if facts is None or len(parts) != 3 or parts[2] != b"HTTP/1.1":
-            return self._leave_to_full_shell()
+            return self._leave_to_aiohttp()
         raw_method, target, _ = parts
         method = _METHODS.get(raw_method)
         length = facts.length
         if target == _LIVE and method == "GET" and not (length or at or pending):
-            self._tell_live(facts)
+            self._serve_liveness(facts)
             return end + 4
         if (
             method is None
             or not (target.startswith(kv.V1_PREFIX) or target.startswith(kv.OWN_PREFIX))  # noqa: PIE810
-            or length > settings.value_bytes_max  # refusing it takes reading on for a while
+            or length > settings.value_bytes_max  # aiohttp drains the body before it closes
         ):
-            return self._leave_to_full_shell()
+            return self._leave_to_aiohttp()
         query = target.partition(b"?")[2]
         if query and query != b"stale" and query != b"consistent":
             route = "/v1/kv/" if target.startswith(kv.V1_PREFIX) else "/kv/"
             if self.hub.router.query_error(method, route, query):
-                return self._leave_to_full_shell()
+                return self._leave_to_aiohttp()
         if pending and (method != "GET" or self._write_in_progress):
             self._blocked = True
             return 0
@@ -498,10 +502,10 @@ class Connection(asyncio.Protocol):
         return body_at + length - at
 
     def _take_part(self, data: bytes | bytearray, at: int, size: int) -> int:
-        """Decide whether the beginning of a head is worth waiting for."""
+        """Wait for the rest of incomplete headers, unless they are too long or meant for aiohttp."""
         start = bytes(data[at : at + _START_BYTES])
         if not any(start.startswith(known) or known.startswith(start) for known in _STARTS):
-            return self._leave_to_full_shell()
+            return self._leave_to_aiohttp()
         settings = self.hub.settings
         line_end = data.find(b"\r\n", at)
         if line_end < 0:
@@ -513,7 +517,7 @@ class Connection(asyncio.Protocol):
         return self._admit_part(data, at)
 
     def _admit_part(self, data: bytes | bytearray, at: int) -> int:
-        """Wait for the rest of a request, unless too much is being held already (RC-67)."""
+        """Wait for the rest of a request, unless too many bytes are buffered already (RC-67)."""
         gate = self.hub.gate
         if gate.body_bytes >= gate.bytes_max:
             refusal = gate.refusal()
@@ -522,18 +526,20 @@ class Connection(asyncio.Protocol):
                 return self._refuse(errors.refuse(refusal, v1=v1, write=True))
         return 0
 
-    def _leave_to_full_shell(self) -> int:
-        self._odd = True
+    def _leave_to_aiohttp(self) -> int:
+        self._needs_aiohttp = True
         self._blocked = bool(self._pending)
         return 0
 
-    def _tell_live(self, facts: Facts) -> None:
-        """Answer the probe here: the way through the full shell takes three more turns of a busy loop."""
+    def _serve_liveness(self, facts: Facts) -> None:
+        """Serve the liveness probe here, because aiohttp would need three more iterations of a busy
+        loop.
+        """
         self._open_exchange("GET", "/health/live", 0, is_last=facts.close).respond(health.LIVE)
         self._send()
 
     def _open_exchange(self, method: str, label: str, size: int, *, is_last: bool) -> Exchange:
-        """Count a complete request, and give its answer a place."""
+        """Count a complete request and reserve its place in the response order."""
         hub = self.hub
         hub.gate.enter()
         hub.gate.body_bytes += size
@@ -572,7 +578,7 @@ class Connection(asyncio.Protocol):
             stamp = None
             if facts.once and self._write_in_progress:
                 resolved = resolve(method, path, query)
-                assert isinstance(resolved, bytes), "else there was an answer"
+                assert isinstance(resolved, bytes), "kv.parse has accepted the path"
                 key = facts.once.decode("latin-1")
                 stamp = idempotency.make(key, method, resolved, query, body, hub.settings)
             respond = exchange.respond
@@ -580,16 +586,16 @@ class Connection(asyncio.Protocol):
                 respond = exchange.respond_prettified
             is_alone = gate.requests == 1 and not hub.batches.is_due
             if is_alone and hub.runner.answer_now(operation, respond, caller):
-                hub.batches.begin()  # whoever else comes in this turn takes the usual way
+                hub.batches.begin()  # further requests in this iteration take the normal path
             else:
                 exchange.parked = hub.runner.start(operation, respond, stamp, caller)
-        except Exception as error:  # a bug must cost one request, not the connection
+        except Exception as error:  # a bug must fail one request, not the whole connection
             if exchange.response is not None:
-                raise  # the answer itself could not be sent
+                raise  # sending the response failed
             exchange.respond(errors.refuse(error, v1=v1, write=method != "GET"))
 
     def flush(self, now: float) -> None:
-        """Write every answer whose turn it is."""
+        """Write the finished responses at the front of the queue."""
         pending = self._pending
         if self.is_lost or not pending or pending[0].response is None:
             return
@@ -600,7 +606,7 @@ class Connection(asyncio.Protocol):
             if response is None:
                 break
             pending.popleft()
-            self._give_back(response)
+            self._release(response)
             last = self._last and not pending
             if len(response.body) > _COPIED_BYTES_MAX:
                 chunks.append(self.hub.encode(response, last=last, with_body=False))
@@ -623,24 +629,24 @@ class Connection(asyncio.Protocol):
                 if not self.hub.gate.requests:
                     self.hub.polling.answered()
         if self._writing_paused:
-            self._owe(self._transport.get_write_buffer_size())
+            self._count_unsent(self._transport.get_write_buffer_size())
         if not self._consuming:
             self._settle(now)
 
     def _send(self) -> None:
-        """Write the answers that were kept for a batch."""
+        """Write the responses that were deferred to a batch."""
         if self._outgoing:
             data, self._outgoing = self._outgoing, b""
             self._transport.write(data)
             if self._writing_paused:
-                self._owe(self._transport.get_write_buffer_size())
+                self._count_unsent(self._transport.get_write_buffer_size())
 
     def _settle(self, now: float, *, consumed: bool = False) -> None:
-        """Decide what the connection waits for now.
+        """Choose the connection's next action and deadline.
 
         Args:
-            now: The loop's time.
-            consumed: The buffer was looked at just now: what it holds cannot start yet.
+            now: The loop time.
+            consumed: True if the buffer has just been parsed, so that its contents cannot start yet.
         """
         if self._writing_paused or self._leaving:
             return
@@ -649,7 +655,7 @@ class Connection(asyncio.Protocol):
             return
         if self._pending:
             return
-        if self._odd:
+        if self._needs_aiohttp:
             self._hand_over()
             return
         if self._last or self._eof:
@@ -671,39 +677,39 @@ class Connection(asyncio.Protocol):
             self._reading_paused = True
             self._transport.pause_reading()
 
-    def _hold(self, size: int) -> None:
-        """Account for what the buffer holds."""
+    def _count_received(self, size: int) -> None:
+        """Update the gate with the size of the receive buffer."""
         self.hub.gate.body_bytes += size - self._held
         self._held = size
 
-    def _owe(self, size: int) -> None:
-        """Account for what the client has not taken of its answers."""
+    def _count_unsent(self, size: int) -> None:
+        """Update the gate with the size of the write buffer."""
         self.hub.gate.answer_bytes += size - self._owed
         self._owed = size
 
-    def _give_back(self, response: Response) -> None:
-        """A large answer leaves for the transport, or for nowhere."""
+    def _release(self, response: Response) -> None:
+        """Release the reservation of a large response that is being written or discarded."""
         size = len(response.body)
         if size > LARGE_ANSWER_BYTES:
             self.hub.gate.answer_bytes -= size
 
-    # --- endings ---------------------------------------------------------------------------
+    # --- closing ---------------------------------------------------------------------------
 
     @property
     def unsent_bytes(self) -> int:
-        """How much of its answers is still to be sent."""
+        """The number of response bytes that are still buffered."""
         return self._transport.get_write_buffer_size() + len(self._outgoing)
 
     def _hand_over(self) -> None:
-        """Give the connection, with every byte not used yet, to the full shell."""
+        """Hand the connection and all unconsumed bytes to the aiohttp server."""
         self._send()
         if self._writing_paused:
-            return  # the full shell would not know: it gets the connection once the client reads on
+            return  # aiohttp would not know that writing is paused, so wait until the client reads
         hub = self.hub
         data = bytes(self._buffer) + self._received
         self._buffer = bytearray()
         self._received = b""
-        self._hold(0)
+        self._count_received(0)
         hub.connections.discard(self)
         self.deadline = _NEVER
         self._last = self._leaving = self.is_lost = True
@@ -713,19 +719,19 @@ class Connection(asyncio.Protocol):
         protocol = hub.hand_over_to()
         protocol.once = self._refusal is not None
         protocol.client = self.client
-        if hub.settings.fast_path and not (self._strange or protocol.once):
+        if hub.settings.fast_path and not (self._restricted or protocol.once):
             protocol.give_back = hub.take_back
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         protocol.data_received(data)
-        hub.batches.is_worthwhile |= protocol.is_waiting  # to hand over thousands takes long too
+        hub.batches.is_worthwhile |= protocol.is_waiting  # thousands of handovers also take long
         if self._eof and not protocol.eof_received():
             transport.close()
 
     def _refuse(self, response: Response) -> int:
-        """Answer a request that is not taken at all, and end the connection."""
+        """Send an error for a request that is not accepted at all, and close the connection."""
         if self._pending:
-            self._blocked = True  # answers leave in order: look again when it is this one's turn
+            self._blocked = True  # responses are sent in order, so try again after the pending ones
             return 0
         self._last = True
         self._leaving = True
@@ -740,29 +746,29 @@ class Connection(asyncio.Protocol):
         return 0
 
     def _refuse_connection(self, data: bytes | bytearray, at: int) -> int:
-        """Tell a connection above the bound, in the style of the route that it asked for."""
+        """Reject a connection that exceeds a limit, in the error format of the requested route."""
         line_end = data.find(b"\r\n", at)
         if line_end < 0:
             return 0
         assert self._refusal is not None, "called for refused connections only"
         line = bytes(data[at:line_end])
-        if line.startswith(_SPARED):
-            return self._leave_to_full_shell()  # which answers this one request, and closes
+        if line.startswith(_OVERLOAD_EXEMPT):
+            return self._leave_to_aiohttp()  # aiohttp serves this one request and then closes
         v1 = b" /v1/" in line
         write = not line.startswith((b"GET ", b"HEAD ", b"OPTIONS "))
         return self._refuse(errors.refuse(self._refusal, v1=v1, write=write))
 
     def _leave(self, now: float) -> None:
-        """Close once the transport has written everything; not later than the write timeout."""
+        """Close once the transport has written everything, or at the latest after the write timeout."""
         self._send()
         self._leaving = True
         self.deadline = now + self.hub.settings.write_timeout_s
         self._transport.close()
 
     def expire(self) -> None:
-        """The deadline had passed at the last sweep."""
+        """Handle a deadline that had passed at the last sweep."""
         if self._received or self.is_lost or self.deadline > self.hub.time():
-            return  # something has come in time
+            return  # the connection has been active or has closed since then
         if self._leaving or self._writing_paused:
             self.abort()
         elif self._receiving:
@@ -771,13 +777,13 @@ class Connection(asyncio.Protocol):
             self._leave(self.hub.time())
 
     def finish(self) -> None:
-        """Take no further request; close after the answers in progress."""
+        """Accept no further requests, and close after the pending responses."""
         self._read()
         self._last = True
         if not (self._pending or self._leaving or self.is_lost):
             self._leave(self.hub.time())
 
     def abort(self) -> None:
-        """Cut the connection now."""
+        """Close the connection immediately, discarding buffered data."""
         self._leaving = True
         self._transport.abort()

@@ -1,12 +1,12 @@
-"""The header lines of a request, read only when they cannot be misread.
+"""A strict parser for request headers, used by the fast path.
 
-Request smuggling lives where two parsers disagree about where a message ends. This one accepts a strict
-subset of HTTP/1.1, checked by one regular expression. Whatever is doubtful (folded lines, two lengths,
-``Transfer-Encoding``, ``Expect``, ``Upgrade``, bare line feeds) is left to a full parser.
+Request smuggling exploits two parsers that disagree about where a message ends. This parser accepts a
+strict subset of HTTP/1.1, which one regular expression checks. Anything ambiguous (folded lines, two
+lengths, ``Transfer-Encoding``, ``Expect``, ``Upgrade``, bare line feeds) is left to aiohttp.
 
-Why not ``httptools``: it calls back once per header line, and does not tell where in the bytes a message
-ended, which handing a connection over needs. Clients repeat their header lines on a kept connection, so
-a block seen before costs one look-up here.
+``httptools`` is not used because it invokes a callback per header line and does not report the offset
+at which a message ends, which a handover needs. Clients repeat their headers on a keep-alive
+connection, so most header blocks cost one cache lookup.
 """
 
 from __future__ import annotations
@@ -23,56 +23,57 @@ _BLOCK = re.compile(
 _LINE = re.compile(rb"(?:GET|PUT|POST|DELETE) /[!-~]* HTTP/1\.1\r\n").match
 UNKNOWN: Final = -1
 _LENGTH = re.compile(rb"[0-9]{1,10}").fullmatch
-_ODD_HEADERS = frozenset(
+_AIOHTTP_HEADERS = frozenset(
     b"transfer-encoding expect upgrade idempotency-key x-consul-namespace x-consul-partition origin "
     b"sec-fetch-site".split()
 )
 """Headers that only the aiohttp server evaluates. The last two mark a browser
 (``kvnode.http.server.perimeter``).
 """
-_ONCE = re.compile(rb"(?im)^idempotency-key:[ \t]*([^\r\n]+)\r\n")
-_REMEMBERED_BLOCK_BYTES_MAX: Final = 768
+_IDEMPOTENCY_KEY = re.compile(rb"(?im)^idempotency-key:[ \t]*([^\r\n]+)\r\n")
+_CACHED_BLOCK_BYTES_MAX: Final = 768
 LINES_MAX = 1000
-"""Header lines of one request; with more it is 431, in both shells."""
+"""The limit on the header lines of a request. Both servers respond with 431 above it."""
 PART_OF_END: Final = len(b"\r\n\r")
-"""Bytes of a head that has not ended yet which may count for no limit."""
+"""The bytes of incomplete headers that may belong to the terminator, and so count toward no limit."""
 SLOW = Response(408, TEXT_TYPE, b"the request did not arrive in time; nothing was stored\n")
 LONG_URL = Response(414, TEXT_TYPE, b"the request line is too long; the setting is url_bytes_max\n")
-LONG_HEAD = Response(431, TEXT_TYPE, b"the request's head is too long\n")
+LONG_HEAD = Response(431, TEXT_TYPE, b"the request headers are too large\n")
 
 
 class Facts(NamedTuple):
-    """What a block of header lines says that matters here."""
+    """The values of the request headers that the fast path needs."""
 
     length: int
-    """Bytes of body that follow."""
+    """The length of the body in bytes."""
     close: bool
-    """The client wants the connection closed after the answer."""
+    """Whether the client sent ``Connection: close``."""
     once: bytes = b""
-    """The request's idempotency key, as it came; empty: it has none."""
+    """The value of ``Idempotency-Key`` as received, or empty."""
     secret: str = ""
-    """Of the token that it shows in a header; empty: of none."""
+    """The ACL token secret from the headers, or empty."""
 
 
 def read_block(block: bytes) -> Facts | None:
-    """Read header lines, each ended by CRLF. None: leave this request to the full parser."""
-    if b"potency-" in block:  # spelt otherwise, it is left to the full parser
-        return _read_once(block)
-    if len(block) <= _REMEMBERED_BLOCK_BYTES_MAX:
-        return _read_remembered(block)
+    """Parse header lines that each end with CRLF. Return None if aiohttp must handle the request."""
+    if b"potency-" in block:  # other capitalizations are left to aiohttp
+        return _read_with_idempotency_key(block)
+    if len(block) <= _CACHED_BLOCK_BYTES_MAX:
+        return _read_cached(block)
     return _read_block(block)
 
 
 def missing_after(data: bytes, missing: int) -> int:
-    """Follow where requests end while the full parser reads them, which does not tell.
+    """Track request boundaries on a connection that aiohttp parses, because it does not report them.
 
     Args:
-        data: What has just arrived.
-        missing: What this returned for the bytes before; 0 at the start.
+        data: The bytes that have just arrived.
+        missing: The result of the previous call, or 0 at the start.
 
     Returns:
-        How many bytes of a body are still to come: with 0 the next byte begins a request. ``UNKNOWN``, for
-        good, unless each request is plain, has its head in one piece, and arrives by itself.
+        The number of body bytes still expected; 0 means that the next byte begins a request. The result
+        is permanently ``UNKNOWN`` after a request that is not simple, has its headers split across
+        reads, or arrives together with another.
     """
     if not missing:
         line = _LINE(data)
@@ -84,12 +85,12 @@ def missing_after(data: bytes, missing: int) -> int:
     return max(missing - len(data), UNKNOWN)
 
 
-def _read_once(block: bytes) -> Facts | None:
-    """Read the lines of a write with a key, which is another in each request, apart from the others."""
-    keys = _ONCE.findall(block)
+def _read_with_idempotency_key(block: bytes) -> Facts | None:
+    """Parse headers with an ``Idempotency-Key``. The key is unique, so only the other lines are cached."""
+    keys = _IDEMPOTENCY_KEY.findall(block)
     if len(keys) != 1:
         return None
-    facts = read_block(_ONCE.sub(b"", block))
+    facts = read_block(_IDEMPOTENCY_KEY.sub(b"", block))
     return None if facts is None else facts._replace(once=keys[0])
 
 
@@ -100,7 +101,7 @@ def configured_head(headers: tuple[str, ...]) -> bytes:
 
 
 def bearer_of(authorization: str) -> str:
-    """Return the secret in an ``Authorization`` header; empty: there is none of this kind."""
+    """Return the bearer token in an ``Authorization`` header, or an empty string."""
     scheme, _, secret = authorization.strip().partition(" ")
     return secret.strip() if scheme.lower() == "bearer" else ""
 
@@ -118,7 +119,7 @@ def _read_block(block: bytes) -> Facts | None:
     for line in lines:
         raw_name, _, raw_value = line.partition(b":")
         name = raw_name.lower()
-        if name in _ODD_HEADERS:
+        if name in _AIOHTTP_HEADERS:
             return None
         if name == b"host":
             hosts += 1
@@ -139,4 +140,4 @@ def _read_block(block: bytes) -> Facts | None:
     return Facts(int(length or 0), close, secret=token or bearer) if hosts == 1 else None
 
 
-_read_remembered: Final = lru_cache(maxsize=512)(_read_block)
+_read_cached: Final = lru_cache(maxsize=512)(_read_block)

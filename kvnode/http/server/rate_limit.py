@@ -1,7 +1,7 @@
-"""Limits for each single client, so that one program cannot take what the others need. Off by default.
+"""Per-client connection and rate limits, so that one client cannot starve the others. Off by default.
 
-Names, burst and texts are Consul's. What nodes forward to each other does not come through here, so a request
-counts once, where its client sent it.
+The names, the burst size and the error messages are Consul's. Requests that nodes forward to each other
+bypass these limits, so a request counts once, on the node that received it.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from kvnode.http.request_counters import Recorder
 
 _LOG = structlog.get_logger("kvnode.http")
 _BURST_S: Final = 10.0
-"""A client that was quiet may send the requests of so many seconds at once."""
+"""The burst size: an idle client may send this many seconds' worth of requests at once."""
 _ROUNDING_S: Final = 1e-6
 _CLIENTS_MAX: Final = 10_000
-"""So many are remembered at a time. Beyond it, whoever has been quiet for longest gets a new allowance."""
+"""The number of token buckets that are tracked. Above it, the least recently used one is reset."""
 _LOG_PAUSE_S: Final = 1.0
 
 
@@ -33,12 +33,12 @@ def address_of(transport: asyncio.BaseTransport) -> str:
 
 
 class ClientLimits:
-    """Counts each client's connections and requests."""
+    """Limits the connections and the request rate of each client."""
 
     def __init__(
         self, settings: HttpSettings, recorder: Recorder, access: AccessControl | None
     ) -> None:
-        """``access`` None: tokens are not known, so only addresses tell clients apart."""
+        """If ``access`` is None, ACLs are disabled and clients are identified by their address alone."""
         self._connections_max = settings.client_connections_max
         self._rates = {"read": settings.client_reads_per_s, "write": settings.client_writes_per_s}
         self._mode = settings.client_requests_mode
@@ -46,13 +46,15 @@ class ClientLimits:
         self._access = access
         self._time = asyncio.get_running_loop().time
         self._connections: dict[str, int] = {}
-        """By address."""
-        self._whole_at: OrderedDict[tuple[str, str], float] = OrderedDict()
-        """When a client's allowance for a kind of requests is whole again; the latest seen at the end."""
+        """The number of open connections by address."""
+        self._full_at: OrderedDict[tuple[str, str], float] = OrderedDict()
+        """The time at which each token bucket (client, read or write) is full again, least recently
+        used first.
+        """
         self._silent_until = 0.0
 
     def connect(self, address: str) -> LimitExceeded | None:
-        """Count a connection, or return why it is refused; what was counted needs a ``disconnect``."""
+        """Count a connection and return None, or return the error. A counted one needs a ``disconnect``."""
         count = self._connections.get(address, 0) + 1
         if 0 < self._connections_max < count:
             self._exceeded("connections", address)
@@ -63,7 +65,7 @@ class ClientLimits:
         return None
 
     def disconnect(self, address: str) -> None:
-        """Forget a connection."""
+        """Release a connection that ``connect`` counted."""
         self._connections[address] -= 1
         if not self._connections[address]:
             del self._connections[address]
@@ -72,7 +74,7 @@ class ClientLimits:
         """Count a request.
 
         Raises:
-            LimitExceeded: The client has sent too many.
+            LimitExceeded: The client has exceeded its rate limit, and the mode is ``enforcing``.
         """
         kind = "write" if write else "read"
         rate = self._rates[kind]
@@ -80,12 +82,12 @@ class ClientLimits:
             return
         client = self._name(address, secret)
         now = self._time()
-        former = max(now, self._whole_at.pop((client, kind), now))
-        whole_at = former + 1 / rate
-        is_over = whole_at - now > max(_BURST_S, 1 / rate) + _ROUNDING_S
-        self._whole_at[client, kind] = former if is_over else whole_at
-        if len(self._whole_at) > _CLIENTS_MAX:
-            self._whole_at.popitem(last=False)
+        former = max(now, self._full_at.pop((client, kind), now))
+        full_at = former + 1 / rate
+        is_over = full_at - now > max(_BURST_S, 1 / rate) + _ROUNDING_S
+        self._full_at[client, kind] = former if is_over else full_at
+        if len(self._full_at) > _CLIENTS_MAX:
+            self._full_at.popitem(last=False)
         if is_over:
             self._exceeded(kind, client)
             if self._mode == "enforcing":
@@ -94,7 +96,9 @@ class ClientLimits:
                 )
 
     def _name(self, address: str, secret: str) -> str:
-        """Return the accessor of a token; unknown ones must not each have an allowance."""
+        """Identify a client by its token's accessor ID. Unknown tokens share the bucket of their
+        address.
+        """
         if self._access is None or not secret:
             return address
         try:

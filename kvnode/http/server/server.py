@@ -1,4 +1,4 @@
-"""The listening side: builds both shells, owns the connections, closes in good order."""
+"""Builds the two HTTP servers, listens for connections, and shuts down gracefully."""
 
 from __future__ import annotations
 
@@ -25,21 +25,23 @@ from kvnode.tls.listener import Refusal, TlsListener
 from kvnode.tls.plain import PlainListener
 
 _BACKLOG = 4096
-"""Connections that wait to be accepted; the kernel may allow less. One more is dropped, and its client tries
-again after 1, 3 and 7 s: a kubelet's probe would call the node dead."""
+"""The length of the accept queue, which the kernel may reduce. If it overflows, clients retry only
+after 1, 3 and 7 s, which is long enough to fail a kubelet's probe.
+"""
 _HANDSHAKE_S = 10.0
-"""For a client to begin its handshake, and to end it."""
+"""The time limit for a client to start and complete its TLS handshake."""
 _UNDER_WAY_S = 0.1
-"""For requests that clients send on open connections while a node closes its port in good order: a connection
-that is closed meanwhile leaves them without an answer."""
+"""The grace period at shutdown for requests that are in flight on open connections. Closing earlier
+would leave them without a response.
+"""
 _SENDING_S = 0.01
-"""Between two looks at answers that clients are still taking."""
+"""The interval at which shutdown checks for unsent responses."""
 _PLAIN_ANSWER = (
     b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n"
     b"X-Kvnode-Error: invalid_request\r\n\r\n"
     b"Client sent an HTTP request to an HTTPS server.\n"
 )
-"""What Go's server says, and so Consul's."""
+"""The response of Go's server, and thus Consul's, to plain HTTP on a TLS port."""
 
 
 async def listen(
@@ -73,10 +75,10 @@ async def listen(
 
 
 class HttpServer:
-    """One node's HTTP port. ``start``, then ``close``; not to be used again afterwards."""
+    """A node's HTTP server. Call ``start`` and later ``close``. It cannot be restarted."""
 
     def __init__(self, context: HttpContext) -> None:
-        """Build the parts; must be called with the loop running."""
+        """Build the server. The event loop must be running."""
         settings = context.settings
         self._settings = settings
         self.recorder = Recorder()
@@ -120,13 +122,13 @@ class HttpServer:
 
     @property
     def port(self) -> int:
-        """The port that is bound; useful after asking for port 0."""
+        """The bound port, which is useful after starting with port 0."""
         server = self._server
         assert server is not None, "not started"
         return server.port
 
     async def start(self, host: str, port: int) -> None:
-        """Listen, see ``kvnode.net.addresses.listen_hosts``. Port 0 takes a free one.
+        """Start listening (see ``kvnode.net.addresses.listen_hosts``). Port 0 selects a free port.
 
         Raises:
             OSError: The address cannot be bound.
@@ -144,11 +146,15 @@ class HttpServer:
             self._access.freshness.start(asyncio.get_running_loop())
 
     def turn_away(self) -> None:
-        """Answer as before, and end each connection with its next answer: this node is about to stop."""
+        """Start draining before a shutdown: keep serving, but close each connection after its next
+        response.
+        """
         self._app.closing = self._hub.closing = True
 
     async def close(self) -> None:
-        """Stop listening, finish requests in progress for half of ``shutdown_s``, then cut the rest."""
+        """Stop listening, wait up to half of ``shutdown_s`` for requests in progress, then abort the
+        rest.
+        """
         if self._server is None:
             return
         if self._access is not None:
@@ -170,7 +176,7 @@ class HttpServer:
         self._server = None
 
     async def _wait_sent(self, deadline: float) -> None:
-        """Let clients take the rest of their answers, as long as they do take some of it."""
+        """Wait for clients to read their remaining responses, as long as they make progress."""
         time = asyncio.get_running_loop().time
         before, since = 0, time()
         while (unsent := self._unsent_bytes()) and (now := time()) < deadline:

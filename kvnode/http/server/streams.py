@@ -1,13 +1,13 @@
-"""Answers that are not one piece: a route hands over an asynchronous generator, its chunks are sent.
+"""Sends chunked responses from the asynchronous generator that a route returns.
 
-A chunk is asked for only when the client has taken those before it, so a stream holds one chunk and what
-the sockets hold, however long it is. The generator is closed when the stream ends, however it ends:
-it can keep what it needs in ``try … finally``.
+The next chunk is requested only after the client has read the previous ones, so a stream of any length
+holds one chunk plus the socket buffers. The generator is always closed when the stream ends, so it can
+release its resources in ``finally``.
 
-- The client hangs up: the generator gets ``CancelledError`` where it waits.
-- The client does not read for ``write_timeout_s``, or the generator raises: the connection is cut, so
-  that nobody takes half an answer for a whole one.
-- The server closes: an *endless* stream ends there, properly, as if it had come to its end.
+- If the client disconnects, the generator gets ``CancelledError``.
+- If the client does not read for ``write_timeout_s``, or the generator raises, the connection is aborted,
+  so that the truncated response does not look complete.
+- On shutdown, an endless stream ends normally, with its final chunk.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LOG = structlog.get_logger("kvnode.http")
 
 
 class Streams:
-    """Sends streams, and ends the endless ones when the server closes."""
+    """Sends streams, and ends the endless ones on shutdown."""
 
     def __init__(self, settings: HttpSettings, gate: Gate) -> None:
         self._settings = settings
@@ -36,7 +36,7 @@ class Streams:
         self._endless: set[asyncio.Timeout] = set()
 
     def close(self) -> None:
-        """End the endless streams; each of them still sends its end."""
+        """End the endless streams. Each still sends its final chunk."""
         self._closing = True
         now = asyncio.get_running_loop().time()
         for scope in self._endless:
@@ -49,13 +49,13 @@ class Streams:
         stream: Stream,
         cut: Callable[[], None],
     ) -> None:
-        """Send head, chunks and end; raises nothing but ``CancelledError``.
+        """Send the headers and all chunks. Only ``CancelledError`` is raised.
 
         Args:
-            request: What is answered.
-            reply: Not prepared yet.
-            stream: Closed afterwards, in any case.
-            cut: Ends the connection at once.
+            request: The request to respond to.
+            reply: The aiohttp response, not yet prepared.
+            stream: The source of the chunks, which is always closed afterwards.
+            cut: Aborts the connection.
         """
         try:
             await reply.prepare(request)
@@ -67,10 +67,10 @@ class Streams:
             async with asyncio.timeout(self._settings.write_timeout_s):
                 await reply.write_eof()
         except ConnectionError:
-            pass  # the client hung up between two chunks
+            pass  # the client disconnected between two chunks
         except TimeoutError:
             cut()
-        except Exception as error:  # noqa: BLE001  # the status is out: all that is left is to cut
+        except Exception as error:  # noqa: BLE001  # the status was sent, so we can only abort
             _LOG.error("http_stream_failed", path=request.path, exc_info=error)
             cut()
         finally:

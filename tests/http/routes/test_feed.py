@@ -439,7 +439,7 @@ async def test_a_state_that_nobody_takes_is_cut_with_a_last_event(start: Start) 
     reader = await feed(node, "/v1/watch/?initial")
     events = [event async for event in reader.blocks()]
     assert events[-1].name == "cut"
-    assert "not taken" in events[-1].data["Error"]
+    assert "did not read" in events[-1].data["Error"]
 
 
 async def test_the_server_ends_its_feeds_properly_when_it_closes(node: Node) -> None:

@@ -35,7 +35,7 @@ async def test_a_follower_says_who_leads_and_asks_nobody() -> None:
     )
     answer = await ask(replica)
     assert answer.status == 503
-    assert b"kvnode-1 leads" in answer.body
+    assert b"kvnode-1 is the leader" in answer.body
     assert replica.reads == []
 
 
@@ -53,7 +53,7 @@ async def test_a_leader_that_is_not_confirmed_in_time_does_not_claim_to_lead(
     replica.held = []
     answer = await ask(replica)
     assert answer.status == 503
-    assert b"no majority confirmed it within" in answer.body
+    assert b"no quorum confirmed the leadership within" in answer.body
     replica.release()
 
 

@@ -81,7 +81,7 @@ async def test_discovery_may_fail_or_hang(start: Start) -> None:
         return []
 
     node = await start({"pod_addresses": hangs}, pods_timeout_s=0.05)
-    assert "did not answer in time" in (await node.wire("GET", "/pods")).text
+    assert "discovery timed out" in (await node.wire("GET", "/pods")).text
 
     async def finds() -> list[str]:
         return ["a:8300", "b:8300", "a:8300"]

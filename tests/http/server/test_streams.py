@@ -294,7 +294,7 @@ async def test_an_upload_leaves_the_last_space_alone(start: Start, tmp_path: Any
     serve(node, sink.route())
     refused = await node.wire("PUT", "/v1/sink", b"x")
     assert refused.status == 500
-    assert "no room" in refused.text
+    assert "not enough free space" in refused.text
     assert sink.bodies == []
 
 
