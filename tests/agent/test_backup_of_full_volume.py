@@ -70,7 +70,9 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             relieve(source)
 
             rejected = await snapshot(source, "restore", second)
-            assert "no room" in rejected.stderr, "the old and the new data do not fit together"
+            assert "not enough free space" in rejected.stderr, (
+                "the old and the new data do not fit together"
+            )
             assert await old.dump(source) == expected
 
             await new.ready()

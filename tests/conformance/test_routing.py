@@ -78,7 +78,7 @@ async def test_a_path_that_is_no_key_is_explained(wire: Wire, method: str) -> No
     refused = await wire(method, "/kv/a%C2%A0b")
     assert (refused.status, "no-break space" in refused.text) == (400, True)
     moved = await wire(method, "/v1/kv/a//b")
-    assert "empty segments" in moved.headers["x-kvnode-reason"]
+    assert "empty, . or .. segments" in moved.headers["x-kvnode-reason"]
     moved = await wire(method, "/kv/a//b")
     assert moved.headers["location"] == "/kv/a/b"
     assert moved.text == "a path must not contain empty, . or .. segments\n"

@@ -231,9 +231,7 @@ def _services(node: str, registry: Registry) -> Steps[dict[str, set[str]]]:
     return found
 
 
-def _any_matches(
-    services: dict[str, set[str]], service: str, tag: str
-) -> Steps[bool]:
+def _any_matches(services: dict[str, set[str]], service: str, tag: str) -> Steps[bool]:
     """Whether a service matches the ``service`` pattern and has a tag that matches the ``tag`` pattern."""
     for name, tags in services.items():
         yield

@@ -280,7 +280,7 @@ async def test_an_archive_that_unpacks_to_too_much_is_refused(start: Start) -> N
 
 async def test_no_room_is_said_before_anything_is_staged(start: Start, tmp_path: Any) -> None:
     node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
-    assert "no room" in (await node.wire("PUT", PATH, archive())).text
+    assert "not enough free space" in (await node.wire("PUT", PATH, archive())).text
     assert node.replica.commands == []
 
 
