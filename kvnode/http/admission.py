@@ -67,7 +67,7 @@ class Gate:
         self.requests += 1
 
     def leave(self) -> None:
-        """Count the end of a request, because it was answered or its client disconnected."""
+        """Count the end of a request, after its response or a disconnect."""
         self.requests -= 1
         assert self.requests >= 0, "leave() without a matching enter()"
         if self._idle is not None and not self.requests:

@@ -1,7 +1,7 @@
-"""Where the conformance tests are sent.
+"""Fixtures that provide the targets of the conformance tests.
 
-Every test runs once per target. A target is anything that listens; ``fake`` is there only for the
-in-process ones, and tests that need to break something ask for it and are skipped elsewhere.
+Every test runs once per target: an in-process server or a node of a real cluster. Tests that inject
+failures use the ``fake`` fixture and are skipped on real nodes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.ports import free_ports
 
 
 class Target(NamedTuple):
-    """A node to talk to."""
+    """The node that a test sends requests to."""
 
     host: str
     port: int
@@ -32,18 +32,18 @@ class Target(NamedTuple):
 
 
 TTL_MIN_MS = 500
-"""``session_ttl_min`` of every target, so that no test has to wait for twenty seconds."""
+"""The ``session_ttl_min`` of every target, low enough that no test waits twenty seconds."""
 NODE_NAME = "kvnode-0"
-"""Of the fake replica, and of the Consul that it is compared with."""
+"""The node name of the fake replica, and of the Consul server that it is compared with."""
 SHELLS = [pytest.param("aiohttp", marks=pytest.mark.slow), "fast"]
-"""Requests that ``fast`` does not read itself go to the other one."""
+"""The in-process servers. The fast path hands the requests that it does not serve to aiohttp."""
 PROCESSES = ["leader", "follower"]
 """Nodes of a real three-node cluster; run with ``-m chaos``."""
 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Target]]:
-    """Three processes, shared by all tests: each test keeps to keys of its own."""
+    """Start three processes that all tests share. Each test uses its own key prefix."""
     with asyncio.Runner() as runner:
         flags = [f"--session-ttl-min-s={TTL_MIN_MS / 1000}"]
         context = processes.cluster(tmp_path_factory.mktemp("conformance"), flags=flags)
@@ -64,7 +64,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Targ
     params=[*SHELLS, *(pytest.param(name, marks=pytest.mark.chaos) for name in PROCESSES)]
 )
 def place(request: pytest.FixtureRequest) -> Target | str:
-    """Choose a running node, or the shell of one to start."""
+    """Return a running node, or the name of the in-process server to start."""
     if request.param in PROCESSES:
         chosen: Target = request.getfixturevalue("cluster")[request.param]
         return chosen
@@ -73,7 +73,7 @@ def place(request: pytest.FixtureRequest) -> Target | str:
 
 @pytest.fixture
 async def node(place: Target | str) -> AsyncIterator[Target]:
-    """Return a node to talk to; one in this process is started for each test."""
+    """Return the target node. An in-process one is started for each test."""
     if isinstance(place, Target):
         yield place
         return
@@ -113,20 +113,20 @@ def fake(node: Target) -> FakeReplica:
     return node.fake
 
 
-# --- a real Consul, and a node in this process to compare it with
+# --- a real Consul, and an in-process node to compare it with
 
 
 @pytest.fixture
 def consul_settings() -> dict[str, object]:
-    """Settings of the Consul that kvnode is compared with, besides the usual ones."""
+    """Additional settings for the Consul server. Tests override this fixture."""
     return {}
 
 
 @pytest.fixture
 def consul(tmp_path: Path, consul_settings: dict[str, object]) -> Iterator[Wire]:
-    """A new Consul server of one: an old one would remember deleted keys.
+    """Start a new single-node Consul server, because a reused one would have tombstones.
 
-    Not ``-dev``, which would indent all its JSON.
+    It does not use ``-dev``, which would indent all JSON.
     """
     binary = find_consul()
     http, server, serf, dns = free_ports(4)
@@ -145,7 +145,7 @@ def consul(tmp_path: Path, consul_settings: dict[str, object]) -> Iterator[Wire]
             "dns": dns,
             "grpc": -1,
         },
-        "performance": {"raft_multiplier": 1},  # it leads five seconds sooner
+        "performance": {"raft_multiplier": 1},  # elects a leader five seconds sooner
         **consul_settings,
     }
     file = tmp_path / "config.json"
@@ -170,7 +170,7 @@ async def _started(wire: Wire) -> None:
             answer = await wire("PUT", "/v1/kv/ready", b"1")
             if answer.body == b"true":
                 await wire("DELETE", "/v1/kv/ready")
-            if answer.status in {200, 403}:  # with access rules nobody may write
+            if answer.status in {200, 403}:  # with ACLs, the write is denied
                 return
         except OSError:
             pass

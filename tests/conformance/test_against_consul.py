@@ -1,8 +1,8 @@
-"""The same requests to a real Consul and to kvnode, and the answers compared.
+"""Differential tests that send the same requests to Consul and to kvnode and compare the responses.
 
-Needs the executable (``CONSUL_BIN``, or ``consul`` on the path; ``benchmarks/get_consul.sh`` fetches
-one) and is skipped without. Indexes are renamed in the order of first sight, so that only their
-relations count. What differs on purpose is listed in ``wanted_difference``.
+They are skipped unless ``CONSUL_BIN`` is set or ``consul`` is on the path (``benchmarks/get_consul.sh``
+downloads it). Indexes are renumbered in order of first appearance, so that only their relations matter.
+``wanted_difference`` lists the intentional differences.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ VALUES = [b"", b"1", b"2", b"<html>&", bytes(range(256)), "ç".encode()]
 
 
 class Side:
-    """One system under comparison, with its indexes renamed."""
+    """One of the compared systems, with its indexes renumbered."""
 
     def __init__(self, wire: Wire) -> None:
         self.wire = wire
         self.names: dict[int, int] = {}
         self.current: dict[str, int] = {}
-        """Key -> its ModifyIndex as last seen, for ``cas``."""
+        """The last seen ModifyIndex of each key, for ``cas``."""
 
     def rename(self, index: int) -> int:
         return self.names.setdefault(index, len(self.names) + 1)
 
     def forget_names_above(self, count: int) -> None:
-        """Take back the names given since there were ``count``: an answer that differs on purpose may show
-        an index that the other side does not.
+        """Forget the indexes after the first ``count``, because an intentionally different response may
+        contain an index that the other system never shows.
         """
         for index in [index for index, name in self.names.items() if name > count]:
             del self.names[index]
@@ -71,26 +71,26 @@ class Side:
 def wanted_difference(
     method: str, target: str, theirs: Answer, mine: Answer, trees: list[str]
 ) -> bool:
-    """Say what we do otherwise on purpose; ``trees`` are the paths that were deleted with recurse."""
+    """Whether a difference is intentional. ``trees`` are the paths that were deleted with ``recurse``."""
     path = target.partition("?")[0]
     if any(path != tree and path.startswith(tree) for tree in trees) and (
         (theirs.status, theirs.body) == (mine.status, mine.body) == (404, b"")
     ):
-        return True  # the index of a list inside a deleted tree does not fall (store.reads)
+        return True  # the index of a list inside a deleted tree never decreases (store.reads)
     if method == "POST" and path.startswith("/v1/kv"):
-        return True  # taken as PUT
+        return True  # treated as PUT
     if theirs.status == 301 and mine.status == 307:
-        return True  # keeps the body
+        return True  # our redirect preserves the body
     if theirs.status == mine.status == 413:
-        return True  # the texts name different pages
+        return True  # the messages link to different pages
     if theirs.status == mine.status == 400 and theirs.body + b"\n" == mine.body:
-        return True  # a newline behind "Conflicting flags", which 1.8.7 does not send
-    # Consul's answer to OPTIONS and to a path that is not one of its own came with 1.10.
+        return True  # a newline after "Conflicting flags", which 1.8.7 does not send
+    # Consul 1.10 introduced these responses to OPTIONS and to unknown paths.
     return theirs.status == mine.status == 404 and not path.startswith("/v1/kv")
 
 
 def requests(seed: int, count: int) -> Iterator[tuple[str, str, bytes]]:
-    """Make up requests: mostly sensible, some not."""
+    """Generate random requests, most of them valid."""
     chance = random.Random(seed)
     quoted = {"ç": "%C3%A7", "sp ace": "sp%20ace", "<&>": "%3C&%3E"}
     reads = [
@@ -180,7 +180,7 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, bytes]]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_random_requests_have_the_same_answers(consul: Wire, ours: Wire, seed: int) -> None:
+async def test_random_requests_get_the_same_responses(consul: Wire, ours: Wire, seed: int) -> None:
     sides = [Side(Wire(consul.host, consul.port)), Side(ours)]
     for side in sides:
         await side.wire("DELETE", "/v1/kv/?recurse")

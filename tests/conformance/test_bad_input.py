@@ -1,4 +1,4 @@
-"""What a careless or hostile client sends: a clear answer, nothing stored, nothing crashed."""
+"""Malformed or hostile requests get a clear error, store nothing, and do not crash the node."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from tests.http.fake_replica import FakeReplica
 KIB = 1024
 
 
-async def test_value_bounds(kv: Kv) -> None:
-    """512 KiB are fine, one byte more is 413."""
+async def test_value_size_limit_is_512_kib(kv: Kv) -> None:
     limit = 512 * KIB
     assert (await kv.put("a", b"x" * limit)).body == b"true"
     assert len((await kv.get("a", "raw")).body) == limit
@@ -37,7 +36,7 @@ async def test_a_600_kib_value_is_413_on_both_routes(kv: Kv) -> None:
 
 
 async def test_chunks_count_against_the_limit(kv: Kv) -> None:
-    """Consul forgot to count such a body (CVE-2025-11374)."""
+    """Consul did not limit chunked bodies (CVE-2025-11374)."""
     reader, writer = await kv.wire.connect()
     head = f"PUT {kv.path('a')} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
     chunk = b"%x\r\n%b\r\n" % (64 * KIB, b"x" * 64 * KIB)
@@ -51,7 +50,7 @@ async def test_chunks_count_against_the_limit(kv: Kv) -> None:
     assert (await kv.get("a")).status == 404
 
 
-async def test_a_mistake_in_the_query_comes_before_the_size(kv: Kv) -> None:
+async def test_invalid_query_is_reported_before_the_body_size(kv: Kv) -> None:
     answer = await kv.put("a", b"x" * 600 * KIB, "cas=1&acquire=2")
     assert (answer.status, answer.text) == (400, "Conflicting flags: acquire=2&cas=1\n")
 
@@ -66,18 +65,18 @@ async def test_keys_up_to_4_kib(kv: Kv) -> None:
         "Key is too long (4097 > 4096 bytes). The setting is key_bytes_max.",
     )
     escaped = "ç" * ((4 * KIB - len(kv.prefix)) // 2)
-    assert (await kv.put(escaped, "1")).body == b"true", "three times as long in the URL"
+    assert (await kv.put(escaped, "1")).body == b"true", "the limit applies to the decoded key"
 
 
-async def test_a_url_without_end_is_refused(wire: Wire) -> None:
+async def test_overlong_url_is_rejected(wire: Wire) -> None:
     reader, writer = await wire.connect()
     writer.write(b"GET /v1/kv/" + b"a" * 70_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n")
     assert (await read_answer(reader)).status in {400, 414}
     writer.close()
 
 
-async def test_every_combination_of_parameters_has_an_answer(kv: Kv) -> None:
-    """No combination may crash, hang or store something that the answer does not admit."""
+async def test_every_combination_of_parameters_gets_a_response(kv: Kv) -> None:
+    """No combination may crash, hang, or store something without reporting success."""
     names = ["raw", "recurse", "keys", "separator", "cas", "flags", "acquire", "release"]
     names += ["stale", "consistent", "index", "wait", "pretty", "dc", "ns", "token", "x"]
     values = ["", "0", "1", "-1", "99999999999999999999", "abc", "%00", "5s", "dc1", "a%20b", "%zz"]
@@ -87,7 +86,7 @@ async def test_every_combination_of_parameters_has_an_answer(kv: Kv) -> None:
         chosen = chance.sample(pairs, chance.randint(1, 4))
         query = "&".join(f"{name}={value}" for name, value in chosen)
         if "wait=5s" in query and "index=" in query:
-            continue  # an index in the future would rightly wait
+            continue  # a future index would block, as it should
         method = chance.choice(["GET", "PUT", "DELETE"])
         query = query.replace("index=1", "index=0").replace("index=99999999999999999999", "index=x")
         answer = await kv.wire(method, kv.path("a", query), b"v" if method == "PUT" else b"")
@@ -123,7 +122,7 @@ async def test_every_combination_of_parameters_has_an_answer(kv: Kv) -> None:
         b"?keys",
     ],
 )
-async def test_odd_targets_have_an_answer(wire: Wire, target: bytes) -> None:
+async def test_unusual_request_targets_get_a_response(wire: Wire, target: bytes) -> None:
     reader, writer = await wire.connect()
     writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
     answer = await asyncio.wait_for(read_answer(reader), 5)
@@ -154,7 +153,7 @@ async def test_random_bytes_never_take_the_node_down(wire: Wire) -> None:
 
 
 async def test_a_missing_host_is_400(wire: Wire) -> None:
-    """RFC 9112 §3.2; Go's server refuses it, too."""
+    """RFC 9112 §3.2 requires this, and Go's server does the same."""
     reader, writer = await wire.connect()
     writer.write(b"GET /v1/kv/a HTTP/1.1\r\n\r\n")
     answer = await read_answer(reader)
@@ -171,15 +170,14 @@ async def test_http_1_0_is_served(kv: Kv) -> None:
 
 
 async def test_a_gzipped_body_is_stored_as_sent(kv: Kv) -> None:
-    """The bytes are the value; ``Content-Encoding`` is the client's business."""
+    """The node stores the bytes and ignores ``Content-Encoding``."""
     body = b"\x1f\x8b\x08not really gzip"
     answer = await kv.wire("PUT", kv.path("a"), body, {"Content-Encoding": "gzip"})
     assert answer.body == b"true"
     assert (await kv.get("a", "raw")).body == body
 
 
-async def test_what_was_refused_was_never_proposed(kv: Kv, fake: FakeReplica) -> None:
-    """A 4xx promises that nothing was stored."""
+async def test_rejected_writes_are_never_proposed(kv: Kv, fake: FakeReplica) -> None:
     bad = ["cas=x", "flags=-1", "index=x", "wait=1", "cas&acquire", "dc=other", "ns=x", "acquire=y"]
     for query in bad:
         assert (await kv.put("a", "1", query)).status >= 400

@@ -1,4 +1,6 @@
-"""What ``/v1/kv`` and ``/kv`` can do beyond Consul: pages, times to live, counters, copies, conditions."""
+"""Tests of the KV features that Consul lacks: pagination, TTLs, conditional locks, counters, copy and
+move.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ import pytest
 
 from tests.conformance.wire import Answer, Kv, Sessions
 
-# --- pages
+# --- pagination
 
 
 async def fill(kv: Kv, *names: str) -> list[str]:
@@ -21,7 +23,7 @@ async def fill(kv: Kv, *names: str) -> list[str]:
 
 
 async def walk(kv: Kv, query: str) -> list[Any]:
-    """Read page after page, as the header says."""
+    """Read all pages by following ``X-Kvnode-Next-After``."""
     found: list[Any] = []
     after = ""
     while True:
@@ -44,8 +46,8 @@ async def test_pages_of_keys_and_of_entries_add_up(kv: Kv) -> None:
     assert await walk(kv, "keys&separator=/&limit=2") == [names[0], kv.prefix + "b/", *names[3:]]
 
 
-async def test_a_page_that_ends_with_a_long_name_leads_on(kv: Kv) -> None:
-    """Percent-encoded it would have 12,000 bytes, and clients take 8,190 for a header line."""
+async def test_pagination_continues_after_a_very_long_key(kv: Kv) -> None:
+    """Percent-encoded, the key has 12,000 bytes, but clients limit a header line to 8,190."""
     names = await fill(kv, "é" * 2000 + "1", "é" * 2000 + "2", "é" * 2000 + "3")
     answer = await kv.get("", "keys&limit=1")
     assert len(answer.headers["x-kvnode-next-after"]) < 8_000
@@ -55,7 +57,7 @@ async def test_a_page_that_ends_with_a_long_name_leads_on(kv: Kv) -> None:
     assert (refused.status, "X-Kvnode-Next-After" in refused.text) == (400, True)
 
 
-async def test_a_page_says_whether_there_is_more_and_has_the_indexes(kv: Kv) -> None:
+async def test_page_has_the_next_cursor_and_index_headers(kv: Kv) -> None:
     names = await fill(kv, "a", "b", "c")
     answer = await kv.get("", "keys&limit=2")
     assert answer.json == names[:2]
@@ -68,7 +70,7 @@ async def test_a_page_says_whether_there_is_more_and_has_the_indexes(kv: Kv) -> 
     assert "x-kvnode-next-after" not in last.headers
 
 
-async def test_the_page_behind_the_last_key_is_empty(kv: Kv) -> None:
+async def test_page_after_the_last_key_is_empty(kv: Kv) -> None:
     names = await fill(kv, "a")
     for shape in ("keys", "recurse"):
         answer = await kv.get("", f"{shape}&after={names[0]}")
@@ -89,7 +91,7 @@ async def test_counts_and_ranges(kv: Kv) -> None:
     ]
 
 
-async def test_all_keys_are_counted_without_reading_them(kv: Kv) -> None:
+async def test_count_of_all_keys_matches_the_list(kv: Kv) -> None:
     await fill(kv, "a", "b")
     total = int((await kv.wire("GET", "/v1/kv/?keys&count")).body)
     assert total == len((await kv.wire("GET", "/v1/kv/?keys")).json)
@@ -108,20 +110,20 @@ async def test_a_bad_limit_is_400(kv: Kv, limit: str) -> None:
     assert (answer.status, answer.text) == (400, "Invalid limit: must be a positive integer")
 
 
-async def test_what_is_no_list_has_no_pages(kv: Kv) -> None:
+async def test_pagination_parameters_are_ignored_for_a_single_key(kv: Kv) -> None:
     await kv.put("a", "1")
     assert (await kv.get("a", "limit=x&count&after=z")).json[0]["Key"] == kv.prefix + "a"
 
 
-async def test_the_plain_route_has_pages_too(kv: Kv) -> None:
+async def test_plain_route_supports_pagination(kv: Kv) -> None:
     names = await fill(kv, "a", "b")
     answer = await kv.wire("GET", f"/kv/{kv.prefix}?keys&limit=1&reverse")
     assert (answer.json, answer.headers["x-kvnode-next-after"]) == ([names[1]], names[1])
     assert (await kv.wire("GET", f"/kv/{kv.prefix}?keys&count")).text == "2\n"
 
 
-async def test_a_page_can_be_waited_for(kv: Kv) -> None:
-    """Its index is the table's, and it wakes for what is under the prefix only."""
+async def test_page_supports_blocking_queries(kv: Kv) -> None:
+    """The page has the index of the whole KV table, but wakes only on changes under its prefix."""
     await fill(kv, "a")
     page = await kv.get("", "keys&limit=5")
     waiting = asyncio.ensure_future(
@@ -137,7 +139,7 @@ async def test_a_page_can_be_waited_for(kv: Kv) -> None:
 
 
 async def other(kv: Kv) -> Kv:
-    """The same keys over another connection, which ends with the test's own."""
+    """Return a client for the same keys on a second connection, which closes with the first."""
     wire = type(kv.wire)(kv.wire.host, kv.wire.port)
     wire._writers = kv.wire._writers
     made = Kv(wire)
@@ -145,7 +147,7 @@ async def other(kv: Kv) -> Kv:
     return made
 
 
-# --- times to live
+# --- TTLs
 
 
 async def gone(kv: Kv, key: str) -> bool:
@@ -153,19 +155,19 @@ async def gone(kv: Kv, key: str) -> bool:
 
 
 @pytest.mark.slow
-async def test_a_key_lives_as_long_as_it_is_told(kv: Kv) -> None:
+async def test_key_expires_after_its_ttl(kv: Kv) -> None:
     loop = asyncio.get_running_loop()
-    for number in range(3):  # a machine that stalls for so long is no reason to fail
+    for number in range(3):  # retry if the machine stalls
         key = f"a{number}"
         began = loop.time()
         assert (await kv.put(key, "1", "ttl=1s")).text == "true"
         first = await kv.get(key)
         if first.status == 404:
-            assert loop.time() - began >= 1.0, "it is over before anybody could wait for it"
+            assert loop.time() - began >= 1.0, "the key expired too early"
             continue
         answer = await kv.get(key, f"index={first.index}&wait=10s")
         took = loop.time() - began
-        assert answer.status == 404, "the deletion wakes who waits"
+        assert answer.status == 404, "the expiry wakes a blocking query"
         assert took >= 1.0
         assert answer.index > first.index
         if took < 3.0:
@@ -173,7 +175,7 @@ async def test_a_key_lives_as_long_as_it_is_told(kv: Kv) -> None:
     raise AssertionError("it lived too long each time")
 
 
-async def test_who_asks_is_told_how_long_a_key_lives(kv: Kv) -> None:
+async def test_ttl_is_reported_on_request(kv: Kv) -> None:
     await kv.put("a", "1", "ttl=1h30m")
     await kv.put("b", "1")
     answer = await kv.get("a", "ttl")
@@ -181,7 +183,7 @@ async def test_who_asks_is_told_how_long_a_key_lives(kv: Kv) -> None:
     assert (entry["TTL"], entry["TTLIndex"]) == ("1h30m0s", entry["ModifyIndex"])
     assert answer.headers["x-kvnode-ttl"] == "1h30m0s"
     assert answer.index == entry["ModifyIndex"]
-    assert "TTL" not in await kv.entry("a"), "only who asks"
+    assert "TTL" not in await kv.entry("a"), "the TTL is shown only with ?ttl"
     assert "TTL" not in (await kv.get("b", "ttl")).json[0]
     listed = (await kv.get("", "recurse&ttl")).json
     assert [item.get("TTL") for item in listed] == ["1h30m0s", None]
@@ -193,7 +195,7 @@ async def test_who_asks_is_told_how_long_a_key_lives(kv: Kv) -> None:
 
 
 @pytest.mark.slow
-async def test_writing_again_renews_or_ends_the_time(kv: Kv) -> None:
+async def test_rewriting_a_key_renews_or_removes_its_ttl(kv: Kv) -> None:
     await kv.put("renewed", "1", "ttl=2s")
     await kv.put("ended", "1", "ttl=2s")
     before = await kv.entry("renewed")
@@ -203,12 +205,12 @@ async def test_writing_again_renews_or_ends_the_time(kv: Kv) -> None:
     await kv.put("last", "1", "ttl=2s")
     index = (await kv.get("last")).index
     answer = await kv.get("last", f"index={index}&wait=10s")
-    assert answer.status == 404, "its time has passed, and so have the others' first times"
+    assert answer.status == 404, "this TTL, and so the earlier ones, must have run out"
     assert not await gone(kv, "renewed")
     assert "TTL" not in (await kv.get("ended", "ttl")).json[0]
 
 
-async def test_a_time_goes_with_flags_and_conditions(kv: Kv) -> None:
+async def test_ttl_combines_with_flags_and_cas(kv: Kv) -> None:
     assert (await kv.put("a", "1", "ttl=1h&cas=5")).text == "false"
     assert (await kv.put("a", "1", "ttl=1h&cas=0&flags=7")).text == "true"
     assert (await kv.entry("a"))["Flags"] == 7
@@ -225,16 +227,16 @@ async def test_a_time_goes_with_flags_and_conditions(kv: Kv) -> None:
         ("90000h", 'Invalid ttl "90000h": the maximum is 87600h0m0s'),
     ],
 )
-async def test_a_bad_time_is_400_and_nothing_is_stored(kv: Kv, ttl: str, text: str) -> None:
+async def test_invalid_ttl_is_400_and_stores_nothing(kv: Kv, ttl: str, text: str) -> None:
     answer = await kv.put("a", "1", f"ttl={ttl}")
     assert (answer.status, answer.text) == (400, text)
     assert await gone(kv, "a")
 
 
-# --- locks with conditions, and without the value
+# --- conditional locks, and locks that keep the value
 
 
-async def test_a_lock_leaves_the_value_when_told(kv: Kv, sessions: Sessions) -> None:
+async def test_lock_with_keep_preserves_the_value(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     index = int((await kv.put("a", "config", "flags=7")).headers["x-kvnode-index"])
     assert (await kv.put("a", "", f"acquire={session}&keep&if-index={index + 1}")).text == "false"
@@ -246,14 +248,14 @@ async def test_a_lock_leaves_the_value_when_told(kv: Kv, sessions: Sessions) -> 
     assert (entry["Value"], "Session" in entry) == ("Y29uZmln", False)
 
 
-async def test_a_lock_with_a_time_to_live(kv: Kv, sessions: Sessions) -> None:
+async def test_lock_combines_with_ttl(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     assert (await kv.put("a", "me", f"acquire={session}&ttl=1h")).text == "true"
     entry = (await kv.get("a", "ttl")).json[0]
     assert (entry["Session"], entry["LockIndex"], entry["TTL"]) == (session, 1, "1h0m0s")
 
 
-async def test_our_locks_fail_as_consuls_do(kv: Kv) -> None:
+async def test_extended_locks_report_consuls_session_errors(kv: Kv) -> None:
     none = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
     answer = await kv.put("a", "", f"acquire={none}&keep")
     assert (answer.status, answer.text) == (500, f'invalid session "{none}"')
@@ -278,7 +280,7 @@ async def test_our_locks_fail_as_consuls_do(kv: Kv) -> None:
         "copy=x&recurse&cas=1",
     ],
 )
-async def test_what_does_not_go_together_is_refused(kv: Kv, query: str) -> None:
+async def test_conflicting_parameters_are_rejected(kv: Kv, query: str) -> None:
     answer = await kv.put("a", "", query)
     assert answer.status == 400
     assert answer.text.startswith("Conflicting flags: ")
@@ -291,7 +293,7 @@ async def test_keep_needs_a_lock_and_no_body(kv: Kv) -> None:
     assert (answer.status, "no body" in answer.text) == (400, True)
 
 
-async def test_consuls_own_rules_are_as_they_were(kv: Kv) -> None:
+async def test_cas_still_conflicts_with_acquire(kv: Kv) -> None:
     answer = await kv.put("a", "1", "cas=0&acquire=x")
     assert (answer.status, answer.text) == (400, "Conflicting flags: acquire=x&cas=0\n")
 
@@ -299,7 +301,7 @@ async def test_consuls_own_rules_are_as_they_were(kv: Kv) -> None:
 # --- counters
 
 
-async def test_a_counter_counts(kv: Kv) -> None:
+async def test_add_changes_the_number_and_returns_it(kv: Kv) -> None:
     answer = await kv.put("n", "", "add=5")
     assert (answer.status, answer.body) == (200, b"5")
     assert answer.headers["content-type"] == "application/json"
@@ -312,14 +314,14 @@ async def test_a_counter_counts(kv: Kv) -> None:
     assert (await kv.get("n", "raw")).body == b"42"
 
 
-async def test_a_counter_with_a_condition(kv: Kv) -> None:
+async def test_add_supports_cas(kv: Kv) -> None:
     assert (await kv.put("n", "", "add=1&cas=0")).body == b"1"
     assert (await kv.put("n", "", "add=1&cas=0")).body == b"false"
     assert (await kv.wire("PUT", f"/kv/{kv.prefix}n?add=1&cas=0")).status == 409
 
 
 @pytest.mark.parametrize("value", ["", "one", "1.5", "0x1"])
-async def test_what_is_no_number_is_409(kv: Kv, value: str) -> None:
+async def test_add_to_a_non_numeric_value_is_409(kv: Kv, value: str) -> None:
     await kv.put("n", value)
     answer = await kv.put("n", "", "add=1")
     assert (answer.status, answer.text) == (
@@ -342,7 +344,7 @@ async def test_a_bad_number_to_add_is_400(kv: Kv, delta: str) -> None:
     assert await gone(kv, "n")
 
 
-async def test_many_count_at_once(kv: Kv) -> None:
+async def test_concurrent_adds_are_atomic(kv: Kv) -> None:
     others = [await other(kv) for _ in range(8)]
 
     async def count(mine: Kv) -> None:
@@ -363,7 +365,7 @@ async def test_a_prefix_is_copied(kv: Kv) -> None:
     entries = (await kv.get("c/", "recurse")).json
     assert [entry["Key"] for entry in entries] == [kv.prefix + "c/1", kv.prefix + "c/2"]
     index = int(answer.headers["x-kvnode-index"])
-    assert {entry["ModifyIndex"] for entry in entries} == {index}, "all in one step"
+    assert {entry["ModifyIndex"] for entry in entries} == {index}, "the copy is atomic"
     assert len((await kv.get("a/", "keys")).json) == 2
 
 
@@ -380,7 +382,7 @@ async def test_one_key_is_renamed(kv: Kv) -> None:
     assert (await kv.get("", "keys")).json == [kv.prefix + "ab", kv.prefix + "z"]
 
 
-async def test_nothing_is_overwritten_unless_told(kv: Kv) -> None:
+async def test_copy_replaces_keys_only_with_overwrite(kv: Kv) -> None:
     await fill(kv, "a/1", "a/2", "c/2")
     answer = await kv.put("c/", "", f"copy={kv.prefix}a/&recurse")
     assert (answer.status, answer.text) == (
@@ -391,7 +393,7 @@ async def test_nothing_is_overwritten_unless_told(kv: Kv) -> None:
     assert (await kv.put("c/", "", f"copy={kv.prefix}a/&recurse&overwrite")).text == "true"
 
 
-async def test_a_single_copy_with_a_condition(kv: Kv) -> None:
+async def test_copy_of_one_key_supports_cas(kv: Kv) -> None:
     await fill(kv, "a", "b")
     assert (await kv.put("b", "", f"copy={kv.prefix}a&cas=0")).text == "false"
     index = (await kv.entry("b"))["ModifyIndex"]
@@ -406,7 +408,7 @@ async def test_a_locked_key_is_not_moved(kv: Kv, sessions: Sessions) -> None:
     assert (await kv.entry("a/1"))["Session"] == session
 
 
-async def test_what_cannot_be_copied_is_refused(kv: Kv) -> None:
+async def test_invalid_copy_is_rejected(kv: Kv) -> None:
     await fill(kv, "a")
     assert (await kv.put("b", "", f"copy={kv.prefix}none")).status == 404
     assert (await kv.put("b", "", "copy=")).status == 400
@@ -418,7 +420,7 @@ async def test_what_cannot_be_copied_is_refused(kv: Kv) -> None:
 
 
 @pytest.mark.slow
-async def test_many_keys_are_refused_with_the_settings_name(kv: Kv) -> None:
+async def test_copy_of_too_many_keys_names_the_setting(kv: Kv) -> None:
     for at in range(0, 5100, 100):
         ops = [
             {"KV": {"Verb": "set", "Key": f"{kv.prefix}a/{at + n}", "Value": ""}}

@@ -1,4 +1,4 @@
-"""Blocking queries, from both ends of every rule."""
+"""Tests of when blocking queries wake, and when they do not."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.conformance.conftest import Target
 from tests.conformance.wire import Answer, Kv, Wire
 
 LONG = "wait=30s"
-"""Far beyond any answer that is due: a test that needed it has failed already."""
+"""A wait time that is far longer than any passing test needs."""
 SHORT = "wait=300ms"
 
 
@@ -23,7 +23,7 @@ class Parked:
         self._task = asyncio.create_task(wire("GET", target))
 
     async def still_waits(self, kv: Kv) -> bool:
-        """Whether it is parked after everything before it has certainly been handled."""
+        """Whether the query still blocks after all earlier requests have been handled."""
         for _ in range(3):
             await kv.get("settle")
         return not self._task.done()
@@ -52,7 +52,7 @@ async def test_a_key_wakes_when_it_changes(kv: Kv, other: Wire) -> None:
     assert answer.index == answer.json[0]["ModifyIndex"] > index
 
 
-async def test_a_query_that_is_behind_is_answered_at_once(kv: Kv) -> None:
+async def test_query_with_an_old_index_returns_immediately(kv: Kv) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     answer = await asyncio.wait_for(kv.get("a", f"index={index - 1}&{LONG}"), 10)
@@ -64,7 +64,7 @@ async def test_index_zero_never_waits(kv: Kv) -> None:
     assert (await asyncio.wait_for(kv.get("a", f"index=0&{LONG}"), 10)).status == 200
 
 
-async def test_an_identical_write_wakes_nobody(kv: Kv, other: Wire) -> None:
+async def test_identical_write_does_not_wake_a_query(kv: Kv, other: Wire) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     parked = Parked(other, kv.path("a", f"index={index}&{LONG}"))
@@ -74,7 +74,7 @@ async def test_an_identical_write_wakes_nobody(kv: Kv, other: Wire) -> None:
     await parked.answer()
 
 
-async def test_a_time_out_answers_the_current_state(kv: Kv) -> None:
+async def test_timeout_returns_the_current_state(kv: Kv) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     began = time.monotonic()
@@ -84,14 +84,14 @@ async def test_a_time_out_answers_the_current_state(kv: Kv) -> None:
     assert answer.index == index
 
 
-async def test_an_index_ahead_of_the_key_waits_for_the_time_out(kv: Kv, other: Wire) -> None:
+async def test_future_index_blocks_until_the_timeout(kv: Kv, other: Wire) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     began = time.monotonic()
     parked = Parked(other, kv.path("a", f"index={index + 10_000}&wait=300ms"))
     await kv.put("a", "2")
     answer = await parked.answer()
-    assert time.monotonic() - began >= 0.3, "the write did not wake it"
+    assert time.monotonic() - began >= 0.3, "the write must not wake the query"
     assert answer.index < index + 10_000
 
 
@@ -106,7 +106,7 @@ async def test_a_deleted_key_wakes_with_404_and_the_deletes_index(kv: Kv, other:
     assert answer.index > index
 
 
-async def test_a_missing_key_wakes_when_it_is_made_and_not_before(kv: Kv, other: Wire) -> None:
+async def test_missing_key_wakes_only_when_it_is_created(kv: Kv, other: Wire) -> None:
     missing = await kv.get("a")
     assert missing.status == 404
     parked = Parked(other, kv.path("a", f"index={missing.index}&{LONG}"))
@@ -132,7 +132,7 @@ async def test_a_prefix_wakes_on_any_change_under_it(kv: Kv, other: Wire, shape:
 
 
 async def test_an_empty_prefix_result_wakes_only_for_its_prefix(kv: Kv, other: Wire) -> None:
-    """Consul wakes here on every write, which is of no use to anybody."""
+    """Consul wakes such a query on every write, which is useless to the client."""
     empty = await kv.get("p/", "recurse")
     assert empty.status == 404
     parked = Parked(other, kv.path("p/", f"recurse&index={empty.index}&{LONG}"))
@@ -160,7 +160,7 @@ async def test_deleting_the_tree_wakes_the_key_and_the_prefix(
 
 
 @pytest.mark.parametrize("mode", ["stale", "consistent"])
-async def test_every_mode_can_wait(kv: Kv, other: Wire, mode: str) -> None:
+async def test_every_consistency_mode_supports_blocking(kv: Kv, other: Wire, mode: str) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     parked = Parked(other, kv.path("a", f"{mode}&index={index}&{LONG}"))
@@ -171,7 +171,7 @@ async def test_every_mode_can_wait(kv: Kv, other: Wire, mode: str) -> None:
     assert answer.json[0]["Value"] == "Mg=="
 
 
-async def test_raw_reads_can_wait(kv: Kv, other: Wire) -> None:
+async def test_raw_read_supports_blocking(kv: Kv, other: Wire) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     parked = Parked(other, kv.path("a", f"raw&index={index}&{LONG}"))

@@ -1,4 +1,4 @@
-"""Every bound that is a setting says so in its error: operators look for a name, not for a number."""
+"""The error for a configurable limit names its setting, so that an operator knows what to change."""
 
 from __future__ import annotations
 

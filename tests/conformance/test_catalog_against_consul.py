@@ -1,8 +1,8 @@
-"""Random registrations on a real Consul and on kvnode, and the answers compared.
+"""Differential tests of random registrations against Consul.
 
-As ``test_against_consul``: indexes are renamed in the order of first sight. What Consul's agent does later
-(it hands its own registrations to the catalog when it finds time) is left out: agent and catalog are
-compared in sequences of their own, and an agent's sequence looks only at the agent.
+Indexes are renumbered as in ``test_against_consul``. Consul's agent synchronizes with the catalog
+asynchronously, so the agent and the catalog are compared in separate sequences, and the agent's
+sequence reads only from the agent.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ ADDRESS = re.compile(rb'"(Address|lan|lan_ipv4|wan|wan_ipv4)":"(127\.0\.0\.1|10\
 
 
 class RegistrySide(Side):
-    """One system; what tells the two servers apart is left out."""
+    """One of the compared systems, without the data that identifies its server."""
 
     async def ask(self, method: str, target: str, body: bytes) -> tuple[Answer, object]:
         answer = await self.wire(method, target, body)
@@ -40,11 +40,11 @@ class RegistrySide(Side):
         if answer.status == 200 and headers.get("content-type") == "application/json":
             document = without_servers(answer.json)
             if "passing" in target and isinstance(document, list):
-                # Consul fills the place of an instance that does not pass with the last one.
+                # Consul replaces a failing instance by the last one, which changes the order.
                 document.sort(key=lambda item: json.dumps(item.get("Service")))
             text = json.dumps(document, separators=(",", ":")).encode()
             text = INDEX.sub(lambda match: b"%b %d" % (match[1], self.rename(int(match[2]))), text)
-        if answer.status >= 400:  # Consul says index 1, and that it knows no leader
+        if answer.status >= 400:  # Consul reports index 1 and no known leader
             headers = {n: v for n, v in headers.items() if not n.startswith("x-consul-")}
         if "x-consul-index" in headers:
             headers["x-consul-index"] = str(self.rename(int(headers["x-consul-index"])))
@@ -52,7 +52,7 @@ class RegistrySide(Side):
 
 
 def without_servers(document: Any) -> Any:
-    """Leave out the server, which each system describes in its own way; sort what Consul does not."""
+    """Remove the server's own entries, which differ between the systems, and sort unordered lists."""
     if isinstance(document, list):
         return [
             without_servers(item)
@@ -64,13 +64,14 @@ def without_servers(document: Any) -> Any:
             if isinstance(item, dict) and "Weights" in item:
                 item.pop("Datacenter", None)  # since Consul 1.9
             if isinstance(item, dict) and "CheckID" in item:
-                # Consul's agent keeps them as they were; here they are the service's present ones.
+                # Consul's agent keeps the original values, while kvnode reports the service's current
+                # ones.
                 item.pop("ServiceTags", None)
                 item.pop("ServiceName", None)
             if isinstance(item, dict) and "EnableTagOverride" in item:
-                item.pop("Datacenter", None)  # newer Consuls name it
+                item.pop("Datacenter", None)  # only newer Consul versions have it
                 if item["EnableTagOverride"] and "Node" not in document:
-                    # Consul's agent takes them back from the catalog, when it finds time.
+                    # Consul's agent copies them from the catalog asynchronously.
                     item.pop("Tags", None)
         if all(isinstance(value, list) for value in document.values()) and "Checks" not in document:
             return {name: sorted(tags) for name, tags in document.items()}  # catalog/services
@@ -84,16 +85,18 @@ def is_server(item: dict[str, Any]) -> bool:
 
 
 def wanted_difference(target: str, body: str, theirs: Answer, mine: Answer) -> bool:
-    """Say what we do otherwise on purpose.
+    """Whether a difference is intentional.
 
-    Not asked: an id that goes to another service. Consul then moves only the index of the new one, and who
-    waits for the old one is never told that it has lost an instance. And the very same check again, which in
-    Consul 1.8.7 leaves the check alone and moves the index of all checks. Nor no tags after an empty list of
-    them, which is a change there, nor a node's own id with its name in another case, which loses all that is
-    registered on it.
+    The generators avoid these cases, which also differ:
+
+    - A service ID is reused for another service. Consul advances only the new service's index, so a
+      blocking query on the old one never learns that it lost an instance.
+    - An identical check is registered again. Consul 1.8.7 keeps the check but advances the index of all checks.
+    - An empty list of tags is replaced by no tags, which Consul counts as a change.
+    - A node's ID is registered with its name in another case. Consul then loses the node's registrations.
     """
     if theirs.status == mine.status == 500 and b"primary index" in theirs.body:
-        return True  # a service or check without a name: ours says so
+        return True  # a service or check without a name, for which kvnode has a clearer message
     return theirs.status == mine.status == 400 and b"decode failed" in theirs.body
 
 
@@ -113,7 +116,7 @@ def node_members(chance: random.Random) -> dict[str, Any]:
 
 
 def service_members(chance: random.Random) -> dict[str, Any]:
-    # Each id stands for one service: see ``wanted_difference``.
+    # Each ID always denotes the same service; see ``wanted_difference``.
     service = chance.choice(SERVICES)
     ids = {"web": ["", "web-1"], "Web": ["web", "web-1"], "db": ["", "x/y"]}
     members: dict[str, Any] = {"Service": service, "ID": chance.choice(ids[service])}
@@ -187,7 +190,7 @@ READS = [
 
 
 def catalog_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
-    """Make up registrations, deregistrations and reads: mostly sensible, some not."""
+    """Generate random registrations, deregistrations and reads, most of them valid."""
     chance = random.Random(seed)
     for _ in range(count):
         match chance.choices(["register", "deregister", "bad"], [8, 3, 1])[0]:
@@ -218,7 +221,7 @@ def catalog_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
 
 
 def txn_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
-    """Make up transactions on nodes, services, checks and keys."""
+    """Generate random transactions on nodes, services, checks and keys."""
     chance = random.Random(seed)
     verbs = ["set", "set", "set", "cas", "get", "get", "delete", "delete-cas", "odd"]
     for _ in range(count):
@@ -233,12 +236,12 @@ def txn_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
                     items.append({"Node": {"Verb": verb, "Node": members}})
                 case "Service":
                     members = service_members(chance)
-                    members.pop("TaggedAddresses", None)  # Consul 1.8 forgets them
+                    members.pop("TaggedAddresses", None)  # Consul 1.8 drops them
                     members["ID"] = members["ID"] or members["Service"] or "web"
                     items.append({"Service": {"Verb": verb, "Node": node, "Service": members}})
                 case "Check":
                     check = check_members(chance) | {"Node": node}
-                    if verb == "cas":  # Consul forgets why it failed, and says that it is done
+                    if verb == "cas":  # Consul drops the error and reports success
                         verb = "set"
                     items.append({"Check": {"Verb": verb, "Check": check}})
                 case _:
@@ -265,7 +268,7 @@ def agent_check(chance: random.Random) -> dict[str, Any]:
 
 
 def agent_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
-    """Make up what a service says to its agent."""
+    """Generate random requests that a service would send to its agent."""
     chance = random.Random(seed)
     checks = [*CHECKS, "service:db", "service:web-1", "service:x/y", "service:web-1:1", "none"]
     for _ in range(count):
@@ -317,7 +320,7 @@ def agent_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
 
 
 async def synchronised(consul: Wire) -> None:
-    """Wait until Consul's agent has told the catalog of its own node, which moves indexes."""
+    """Wait until Consul's agent has synchronized its own node, because that advances the indexes."""
     async with asyncio.timeout(60):
         while True:
             found = (await consul("GET", "/v1/catalog/node/kvnode-0")).json
@@ -339,11 +342,12 @@ async def compare(consul: Wire, ours: Wire, asked: Iterator[tuple[str, str, str]
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_random_registrations_have_the_same_answers(
+async def test_random_registrations_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
 ) -> None:
     await synchronised(consul)
-    # What is read before the first registration is the server's, whose age differs.
+    # Reads before the first registration would show only the server's own entries, whose indexes
+    # differ.
     for wire in (consul, ours):
         await wire("PUT", "/v1/catalog/register", b'{"Node":"n0","Address":"a"}')
         service = b'{"Node":"n0","Address":"a","Service":{"Service":"s"},"Check":{"Name":"c"}}'
@@ -355,7 +359,7 @@ async def test_random_registrations_have_the_same_answers(
 
 
 @pytest.mark.parametrize("seed", range(2))
-async def test_random_transactions_have_the_same_answers(
+async def test_random_transactions_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
 ) -> None:
     await synchronised(consul)
@@ -372,6 +376,8 @@ async def test_random_transactions_have_the_same_answers(
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_an_agent_is_told_and_tells_the_same(consul: Wire, ours: Wire, seed: int) -> None:
+async def test_random_agent_requests_get_the_same_responses(
+    consul: Wire, ours: Wire, seed: int
+) -> None:
     differences = await compare(consul, ours, agent_requests(seed, 300))
     assert not differences, f"{len(differences)} differences\n" + "\n".join(differences[:10])

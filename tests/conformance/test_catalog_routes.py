@@ -1,4 +1,4 @@
-"""Services and checks registered with an agent, the catalog, health, and waiting for them."""
+"""Tests of agent registration, the catalog, health queries, and blocking queries on them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LONG = "1h"
 
 
 class Agent:
-    """Registers, and cleans up."""
+    """Registers services with the agent, and deregisters them after the test."""
 
     def __init__(self, wire: Wire) -> None:
         self._wire = wire
@@ -49,7 +49,7 @@ async def agent(wire: Wire) -> AsyncIterator[Agent]:
 
 
 async def test_the_servers_are_nodes_of_the_catalog(agent: Agent, wire: Wire) -> None:
-    """Test harnesses wait for this."""
+    """Consul's test harnesses wait for this before they start."""
     answer = await wire("GET", "/v1/catalog/nodes")
     assert answer.index >= 2
     assert answer.headers["x-consul-knownleader"] == "true"
@@ -65,7 +65,7 @@ async def test_the_servers_are_nodes_of_the_catalog(agent: Agent, wire: Wire) ->
     assert await agent.get("/v1/catalog/datacenters") == ["dc1"]
 
 
-async def test_a_service_from_its_registration_to_its_end(agent: Agent) -> None:
+async def test_service_lifecycle(agent: Agent) -> None:
     answer = await agent.register(
         "life", ID="l/1", Port=80, Tags=["a"], Check={"TTL": LONG}, enable_tag_override=True
     )
@@ -110,7 +110,7 @@ async def test_a_service_from_its_registration_to_its_end(agent: Agent) -> None:
          'No service registered with ID "none"'),
     ],
 )  # fmt: skip
-async def test_what_an_agent_refuses(
+async def test_invalid_registration_is_rejected(
     agent: Agent, wire: Wire, path: str, body: str, status: int, text: str
 ) -> None:
     before = (await wire("GET", "/v1/catalog/services")).index
@@ -119,8 +119,8 @@ async def test_what_an_agent_refuses(
     assert (await wire("GET", "/v1/catalog/services")).index == before
 
 
-async def test_the_members_own_registrations_are_not_an_agents(agent: Agent) -> None:
-    """In Consul an agent does not know of them; here a session depends on the check."""
+async def test_builtin_service_and_check_are_hidden_from_agent_routes(agent: Agent) -> None:
+    """Consul's agent does not list them either, and sessions depend on the check."""
     await agent.put("/v1/agent/check/deregister/serfHealth")
     await agent.put("/v1/agent/service/deregister/consul")
     assert "consul" in await agent.get("/v1/catalog/services")
@@ -139,7 +139,7 @@ async def test_maintenance_takes_a_service_out_of_use(agent: Agent) -> None:
     assert len(await agent.get("/v1/health/service/idle?passing")) == 1
 
 
-async def test_health_of_an_agents_services_speaks_in_codes(agent: Agent, wire: Wire) -> None:
+async def test_agent_service_health_is_reported_by_status_code(agent: Agent, wire: Wire) -> None:
     await agent.register("coded", ID="h1", Check={"TTL": LONG, "Status": "passing"})
     for report, status in (("pass", 200), ("warn", 429), ("fail", 503)):
         await agent.put(f"/v1/agent/check/{report}/service:h1")
@@ -149,8 +149,8 @@ async def test_health_of_an_agents_services_speaks_in_codes(agent: Agent, wire: 
     assert (await wire("GET", "/v1/agent/health/service/id/none")).status == 404
 
 
-async def test_a_session_ends_with_the_check_that_it_is_bound_to(agent: Agent, wire: Wire) -> None:
-    """In the very entry."""
+async def test_session_is_invalidated_when_its_check_fails(agent: Agent, wire: Wire) -> None:
+    """The same log entry updates the check and releases the lock."""
     await agent.register("bound", ID="b1", Check={"TTL": LONG, "Status": "passing"})
     checks = {"NodeChecks": ["serfHealth"], "ServiceChecks": [{"ID": "service:b1"}]}
     body = json.dumps(checks | {"LockDelay": 0})
@@ -170,7 +170,7 @@ async def test_a_session_ends_with_the_check_that_it_is_bound_to(agent: Agent, w
 async def test_a_service_wakes_for_its_own_changes_only(
     agent: Agent, wire: Wire, node: Target
 ) -> None:
-    """Woken by a check of an instance, and by nothing of another service."""
+    """A check of one of its instances wakes the query, but changes to another service do not."""
     await agent.register("woken", ID="w1", Check={"TTL": LONG, "Status": "passing"})
     index = (await wire("GET", "/v1/health/service/woken")).index
     other = Wire(node.host, node.port)
@@ -178,7 +178,8 @@ async def test_a_service_wakes_for_its_own_changes_only(
         other("GET", f"/v1/health/service/woken?index={index}&wait=20s")
     )
     await agent.register("another", ID="w2")
-    await agent.put("/v1/agent/check/pass/service:w1")  # as it was, but for an empty output
+    # the status is unchanged, and the output is empty
+    await agent.put("/v1/agent/check/pass/service:w1")
     done, _ = await asyncio.wait([waiting], timeout=0.2)
     assert not done
     await agent.put("/v1/agent/check/warn/service:w1")
@@ -202,13 +203,13 @@ async def test_a_missing_service_wakes_when_it_is_registered(
     await other.close()
 
 
-async def test_a_wait_that_is_over_answers_what_there_is(wire: Wire) -> None:
+async def test_timeout_returns_the_current_catalog(wire: Wire) -> None:
     before = await wire("GET", "/v1/health/state/any")
     after = await wire("GET", f"/v1/health/state/any?index={before.index}&wait=50ms")
     assert (after.index, after.json) == (before.index, before.json)
 
 
-async def test_filters_select(agent: Agent) -> None:
+async def test_filter_expressions_select_items(agent: Agent) -> None:
     await agent.register("sieve", ID="s1", Tags=["prod"], Meta={"team": "x"})
     await agent.register("sieve", ID="s2", Tags=["test"])
 
@@ -230,7 +231,7 @@ async def test_filters_select(agent: Agent) -> None:
 @pytest.mark.parametrize(
     "path", ["/v1/catalog/nodes", "/v1/health/state/any", "/v1/agent/services"]
 )
-async def test_what_is_no_filter_is_told(wire: Wire, agent: Agent, path: str) -> None:
+async def test_invalid_filter_is_rejected(wire: Wire, agent: Agent, path: str) -> None:
     await agent.register("any")
     for expression in ("x+=", "None+==+x"):
         answer = await wire("GET", f"{path}?filter={expression}")

@@ -1,4 +1,4 @@
-"""The same services and checks in the configuration of a real Consul and of kvnode."""
+"""Compares the services and checks that Consul and kvnode register from the same configuration."""
 
 from __future__ import annotations
 
@@ -46,19 +46,21 @@ def consul_settings() -> dict[str, object]:
 
 
 async def registered(wire: Wire) -> tuple[Any, Any]:
-    """What an agent has, without what belongs to the server."""
+    """Return an agent's services and checks, without the server's own."""
     services = (await wire("GET", "/v1/agent/services")).json
     checks = (await wire("GET", "/v1/agent/checks")).json
     services.pop("consul", None)
     checks.pop("serfHealth", None)
     for item in (*services.values(), *checks.values()):
-        # Consul 1.8 forgets the type of some checks, and names no datacenter yet.
+        # Consul 1.8 omits the type of some checks, and has no Datacenter field.
         for member in ("Type", "Datacenter", "CreateIndex", "ModifyIndex"):
             item.pop(member, None)
     return services, checks
 
 
-async def test_both_register_the_same(consul: Wire, ours: Wire, tmp_path: Path) -> None:
+async def test_configured_services_and_checks_match_consul(
+    consul: Wire, ours: Wire, tmp_path: Path
+) -> None:
     theirs = await registered(consul)
     await consul.close()
     assert [len(items) for items in theirs] == [2, 5]
@@ -67,6 +69,6 @@ async def test_both_register_the_same(consul: Wire, ours: Wire, tmp_path: Path) 
     definitions = load(["--dev", f"--config-file={file}"], {}).definitions
     services = ConfiguredServices(ours.replica, NODE_NAME, str(tmp_path), definitions)
     async with background(services.run(), "services"), asyncio.timeout(10):
-        while len((await registered(ours))[1]) < 5:  # noqa: ASYNC110  # they come one by one
+        while len((await registered(ours))[1]) < 5:  # noqa: ASYNC110  # they are registered one by one
             await asyncio.sleep(0.01)
     assert await registered(ours) == theirs

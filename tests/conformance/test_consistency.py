@@ -1,4 +1,4 @@
-"""How fresh a read is, how long one may wait, and what is answered while nobody leads."""
+"""Tests of consistency modes, wait times, and the responses when there is no leader."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.http.fake_replica import FakeReplica
 )
 async def test_consistency_modes(kv: Kv, query: str, effective: str) -> None:
     await kv.put("a", "1")
-    await kv.entry("a")  # a follower has applied it now, so a stale read finds it
+    await kv.entry("a")  # ensures that a follower has applied the write, so a stale read finds it
     answer = await kv.get("a", query)
     assert answer.status == 200
     assert answer.headers["x-consul-effective-consistency"] == effective
@@ -63,7 +63,7 @@ async def test_consistency_modes(kv: Kv, query: str, effective: str) -> None:
 )
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
 async def test_bad_options_are_400(kv: Kv, method: str, query: str, text: str) -> None:
-    """Checked on writes too, and nothing is stored."""
+    """The options are validated on writes too, and nothing is stored."""
     answer = await kv.wire(method, kv.path("a", query), b"1" if method == "PUT" else b"")
     assert (answer.status, answer.text) == (400, text)
     assert (await kv.get("a")).status == 404
@@ -86,14 +86,14 @@ async def test_bad_options_are_400(kv: Kv, method: str, query: str, text: str) -
         "index=0&wait=10m",
     ],
 )
-async def test_good_options_without_an_index_answer_at_once(kv: Kv, query: str) -> None:
-    """Wait alone is ignored."""
+async def test_valid_options_without_an_index_do_not_block(kv: Kv, query: str) -> None:
+    """``wait`` without ``index`` is ignored."""
     await kv.put("a", "1")
     assert (await kv.get("a", query)).status == 200
 
 
-async def test_stale_works_without_a_leader_and_says_so(kv: Kv, fake: FakeReplica) -> None:
-    """RC-35."""
+async def test_stale_read_works_without_a_leader_and_reports_it(kv: Kv, fake: FakeReplica) -> None:
+    """See RC-35."""
     await kv.put("a", "1")
     fake.read_error = errors.NoLeader()
     fake.stale_view = ReadView(False, 11385)
@@ -104,7 +104,6 @@ async def test_stale_works_without_a_leader_and_says_so(kv: Kv, fake: FakeReplic
 
 
 async def test_max_stale_falls_back_to_the_leader(kv: Kv, fake: FakeReplica) -> None:
-    """An answer older than allowed is not given."""
     await kv.put("a", "1")
     fake.stale_view = ReadView(True, 6000)
     assert (await kv.get("a", "max_stale=10s")).headers["x-consul-lastcontact"] == "6000"
@@ -115,7 +114,7 @@ async def test_max_stale_falls_back_to_the_leader(kv: Kv, fake: FakeReplica) -> 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
 async def test_no_leader_is_500_with_retry_after(kv: Kv, fake: FakeReplica, method: str) -> None:
-    """500, since 503 is a hard failure for Patroni."""
+    """The status is 500, because Patroni treats 503 as a hard failure."""
     fake.read_error = fake.write_error = errors.NoLeader()
     answer = await kv.wire(method, kv.path("a"), b"1" if method == "PUT" else b"")
     assert (answer.status, answer.text) == (500, "No cluster leader")
@@ -130,10 +129,10 @@ async def test_no_leader_is_500_with_retry_after(kv: Kv, fake: FakeReplica, meth
         (errors.PeerUnreachable(took_effect="unknown"), "the leader cannot be reached"),
     ],
 )
-async def test_an_unknown_outcome_is_never_called_a_failure(
+async def test_unknown_outcome_is_not_reported_as_a_failure(
     kv: Kv, fake: FakeReplica, error: errors.NotNow, starts: str
 ) -> None:
-    """RC-58."""
+    """See RC-58."""
     fake.write_error = error
     answer = await kv.put("a", "1")
     assert answer.status == 500
@@ -156,7 +155,7 @@ async def test_overload_is_500_under_v1_and_429_elsewhere(kv: Kv, fake: FakeRepl
     assert (own.status, own.headers["retry-after"]) == (429, "1")
 
 
-async def test_no_answer_is_prefixed(kv: Kv, fake: FakeReplica) -> None:
+async def test_errors_have_no_rpc_prefix(kv: Kv, fake: FakeReplica) -> None:
     fake.write_error = errors.LeadershipLost()
     assert not (await kv.put("a", "1")).text.startswith("rpc error")
 

@@ -1,4 +1,4 @@
-"""Parameters, JSON, errors, headers."""
+"""Tests of the conventions that all routes share: parameters, JSON encoding, errors and headers."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ async def test_a_flag_is_set_by_presence(kv: Kv, flag: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/none", "/v1/status/leader", "/v1/catalog/nodes"])
-async def test_many_header_lines_are_taken_or_refused_everywhere(wire: Wire, path: str) -> None:
+async def test_header_line_limit_is_the_same_on_every_route(wire: Wire, path: str) -> None:
     for count, refused in ((150, False), (1_100, True)):
         headers = {f"X-{number}": "1" for number in range(count)}
         answer = await wire("GET", path, headers=headers)
         assert (answer.status == 431) is refused, answer
 
 
-async def test_unknown_parameters_are_ignored_and_the_first_of_two_counts(kv: Kv) -> None:
+async def test_unknown_parameters_are_ignored_and_the_first_duplicate_wins(kv: Kv) -> None:
     await kv.put("a", "1", "flags=5&flags=6&nonsense=%20&=x&&a;b")
     assert (await kv.entry("a"))["Flags"] == 5
 
 
 @pytest.mark.parametrize("dc", ["dc=dc1", "dc=", "dc"])
-async def test_the_own_datacenter_is_local(kv: Kv, dc: str) -> None:
+async def test_own_datacenter_is_accepted(kv: Kv, dc: str) -> None:
     assert (await kv.put("a", "1", dc)).body == b"true"
     assert (await kv.get("a", dc)).status == 200
 
@@ -49,7 +49,7 @@ async def test_a_foreign_datacenter_is_500(kv: Kv, method: str) -> None:
     assert (await kv.get("a")).status == 404
 
 
-async def test_namespaces_are_refused(kv: Kv) -> None:
+async def test_namespaces_are_rejected(kv: Kv) -> None:
     answer = await kv.get("a", "ns=default")
     assert answer.status == 400
     assert answer.text == (
@@ -104,8 +104,8 @@ async def test_key_names_are_escaped_as_go_does(kv: Kv, key: str, shown: str) ->
     assert (await kv.get("", "keys")).text == f'["{kv.prefix}{shown}"]'
 
 
-async def test_a_byte_that_is_no_utf8_is_a_key_and_prints_as_replacement(kv: Kv) -> None:
-    r"""Go's strings hold any bytes; its encoder writes ``\\ufffd``."""
+async def test_invalid_utf8_key_is_stored_and_shown_with_replacement_characters(kv: Kv) -> None:
+    """Go's strings can hold any bytes, and its JSON encoder writes U+FFFD for invalid ones."""
     path = f"/v1/kv/{kv.prefix}%ff%C3"
     assert (await kv.wire("PUT", path, b"1")).body == b"true"
     assert (await kv.get("", "keys")).text == f'["{kv.prefix}\\ufffd\\ufffd"]'
@@ -118,8 +118,8 @@ async def test_errors_are_plain_text_without_newline(wire: Wire) -> None:
     assert answer.headers["content-type"] == "text/plain; charset=utf-8"
 
 
-async def test_reads_carry_the_query_headers_and_writes_none(kv: Kv) -> None:
-    """Also on a 404; LastContact is parsed as an integer by Go clients."""
+async def test_only_reads_have_the_query_headers(kv: Kv) -> None:
+    """A 404 has them too. Go clients parse LastContact as an integer."""
     written = await kv.put("a", "1")
     deleted = await kv.delete("b")
     for answer in (written, deleted):
@@ -137,7 +137,7 @@ async def test_reads_carry_the_query_headers_and_writes_none(kv: Kv) -> None:
 
 
 async def test_errors_carry_no_query_headers(kv: Kv) -> None:
-    """None on 4xx and 5xx other than 404."""
+    """The only error status with query headers is 404."""
     answer = await kv.get("a", "index=x")
     assert answer.status == 400
     assert not QUERY_HEADERS & set(answer.headers)
@@ -146,12 +146,12 @@ async def test_errors_carry_no_query_headers(kv: Kv) -> None:
 @pytest.mark.parametrize(
     "target", ["/v1/kv/x", "/v1/status/leader", "/pods", "/nothing", "/", "/kv"]
 )
-async def test_every_answer_names_the_node(wire: Wire, target: str) -> None:
+async def test_every_response_names_the_node(wire: Wire, target: str) -> None:
     answer = await wire("GET", target)
     assert answer.headers["x-kvnode-node"].startswith("kvnode-")
 
 
-async def test_v1_answers_say_vary_and_acl_policy(kv: Kv) -> None:
+async def test_v1_responses_have_vary_and_acl_policy_headers(kv: Kv) -> None:
     for answer in (await kv.put("a", "1"), await kv.get("a"), await kv.get("a", "index=x")):
         assert answer.headers["vary"] == "Accept-Encoding"
         assert answer.headers["x-consul-default-acl-policy"] == "allow"
@@ -161,8 +161,7 @@ async def test_v1_answers_say_vary_and_acl_policy(kv: Kv) -> None:
     "headers",
     [{"X-Consul-Token": "t"}, {"Authorization": "Bearer t"}, {"Authorization": "bearer t u"}],
 )
-async def test_tokens_are_accepted_and_ignored(kv: Kv, headers: dict[str, str]) -> None:
-    """With ACLs off."""
+async def test_tokens_are_ignored_when_acls_are_disabled(kv: Kv, headers: dict[str, str]) -> None:
     answer = await kv.wire("PUT", kv.path("a", "token=x"), b"1", headers)
     assert answer.body == b"true"
 
@@ -178,7 +177,7 @@ async def test_tokens_are_accepted_and_ignored(kv: Kv, headers: dict[str, str]) 
     ],
 )
 @pytest.mark.parametrize("kept", [False, True], ids=["first", "kept"])
-async def test_a_client_that_closes_its_side_is_answered(
+async def test_half_closed_client_gets_its_response(
     wire: Wire, method: str, target: str, body: bytes, kept: bool
 ) -> None:
     reader, writer = await wire.connect()

@@ -1,7 +1,7 @@
-"""Every route as the OpenAPI description says, under whatever ``schemathesis`` makes of that description.
+"""Checks every route against the OpenAPI description, with requests that ``schemathesis`` generates.
 
-Laws: no 500 whose text is not Consul's; on our own routes none at all; no
-status that the description does not name; a JSON answer has the form that it describes.
+A 500 must have one of Consul's messages, and never occurs on kvnode's own routes. Every status must be
+described, and every JSON response must match its schema.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ from tests.ports import free_ports
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 EXAMPLES = int(os.environ.get("KVNODE_OPENAPI_EXAMPLES", "12"))
-"""Per operation. Whoever asks for a number gets other examples with each source, or ``--hypothesis-seed``."""
+"""Examples per operation. If the number is set explicitly, they vary with the source or
+``--hypothesis-seed``.
+"""
 DERANDOMIZE = "KVNODE_OPENAPI_EXAMPLES" not in os.environ
 DOCUMENT = documentation.document()
 LEFT_OUT = {
@@ -61,7 +63,8 @@ CONSULS = re.compile(
             r"Bad node ID: .*",
             r"Must provide service name( with ID)?|Invalid service address",
             r'check node ".*" does not match node ".*"|ServiceID ".*" does not exist',
-            r"failed inserting check: Must provide a check name or id",  # Consul's words are less clear
+            # Consul's message is less clear
+            r"failed inserting check: Must provide a check name or id",
             r"Scripts are disabled on this agent from remote calls; .*",
             r"CheckID .* does not have associated TTL",
             r"(Prepared Query lookup failed: )?failed prepared query lookup: .*",
@@ -74,12 +77,12 @@ CONSULS = re.compile(
     ),
     re.DOTALL,
 )
-"""The texts of 500 under ``/v1`` that Consul answers as well."""
+"""The messages for which Consul also returns 500."""
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """One real node."""
+    """Start one real node."""
     http, peer = free_ports(2)
     directory = tmp_path_factory.mktemp("described")
     made = Node("solo", directory, http, peer, ["--bootstrap-expect=1"])
@@ -115,21 +118,23 @@ OPERATIONS = [
 
 @pytest.fixture(scope="module")
 def schema() -> Any:
-    """Imported here: the library takes seconds to load, and quick runs only collect this file."""
+    """Load the schema. The library is imported here because it takes seconds, and quick runs skip these
+    tests.
+    """
     import schemathesis
 
     return schemathesis.openapi.from_dict(DOCUMENT)
 
 
 def bounded(case: Any) -> Any:
-    """A blocking query must not block for minutes, as it does when ``wait`` is empty or long."""
+    """Limit ``wait``, because a blocking query with an empty or long one would take minutes."""
     sent = requests.Request("GET", "http://node/", params=case.query).prepare()
     values = parse_query(urlsplit(sent.url).query.encode())
     if "index" in values:
         try:
             parse_duration_ns(values.get("wait", [""])[0] or "0")
         except ValueError:
-            return case  # refused
+            return case  # the node rejects it
         case.query["wait"] = "10ms"
     return case
 
@@ -137,11 +142,13 @@ def bounded(case: Any) -> Any:
 def judge(operation: Any, case: Any, answer: Any) -> None:
     status, said = answer.status_code, answer.content.decode(errors="replace")
     if status >= 500:
-        assert operation.path.startswith("/v1/"), f"{status} on a route of our own: {said!r}"
+        assert operation.path.startswith("/v1/"), (
+            f"{status} on one of kvnode's own routes: {said!r}"
+        )
         assert status == 500
-        assert CONSULS.fullmatch(said), f"500 that Consul does not know: {said!r}"
+        assert CONSULS.fullmatch(said), f"500 with a message that Consul does not have: {said!r}"
     described = operation.definition.raw["responses"]
-    # A method or a path that means another route is not this operation any more.
+    # A mutated method or path may select a different operation.
     if status in {301, 307, 405} or (status == 404 and not case.path_parameters):
         return
     assert str(status) in described, f"{status} is not described: {said[:200]!r}"
@@ -151,9 +158,10 @@ def judge(operation: Any, case: Any, answer: Any) -> None:
         case.validate_response(answer, checks=[checks.response_schema_conformance])
 
 
-@pytest.mark.filterwarnings("ignore:The --hypothesis-seed=")  # without a number it is not asked for
+# the seed matters only with an explicit number
+@pytest.mark.filterwarnings("ignore:The --hypothesis-seed=")
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_an_operation_keeps_to_its_description(node: str, schema: Any, name: str) -> None:
+def test_operation_matches_its_description(node: str, schema: Any, name: str) -> None:
     from schemathesis.generation import GenerationMode
 
     method, path = name.split(" ", 1)

@@ -1,7 +1,7 @@
-"""Random questions to the DNS port of a real Consul and to kvnode's, and the answers compared.
+"""Differential tests of random DNS queries against Consul.
 
-Order means nothing, and where not everything fits each answer holds other records: then their numbers are
-compared. What differs on purpose is listed in ``wanted_difference``.
+The order of records is ignored. Truncated responses hold different records, so only their counts are
+compared. ``wanted_difference`` lists the intentional differences.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.http.fake_replica import FakeReplica
 pytestmark = pytest.mark.chaos
 
 COUNT = int(os.environ.get("KVNODE_TEST_QUESTIONS", "300"))
-"""More for a long run."""
+"""Increase this for a longer run."""
 DOMAINS = ["consul", "consul", "consul", "consul", "dc1.consul", "CONSUL", "dc2.consul", "x.y.consul",
            "other", "in-addr.arpa"]  # fmt: skip
 NAMES = ["web", "Web", "db", "six", "both", "outside", "inside", "many", "loop", "sick", "warned", "none",
@@ -95,7 +95,7 @@ QUERIES = [
 
 
 def question(chance: random.Random) -> tuple[bytes, bool]:
-    """Make up a message, and say whether it is sent over TCP."""
+    """Generate a DNS query, and return it with whether to send it over TCP."""
     parts = [chance.choice(NAMES), chance.choice(KINDS), chance.choice(DOMAINS)]
     name = ".".join([part for part in parts if part])
     header = DNSHeader(id=chance.randrange(65536), rd=chance.randrange(2), qr=0)
@@ -137,22 +137,24 @@ def show(row: RR) -> str:
         return f"OPT {row.rclass} {[(option.code, option.data) for option in row.rdata]}"
     data = (
         "" if str(row.rname).startswith("kvnode-0.") else row.rdata
-    )  # each has an address of its own
+    )  # each system has its own address
     return f"{row.rname} {row.rtype} {row.ttl} {data}"
 
 
 def wanted_difference(theirs: dict[str, Any], mine: dict[str, Any]) -> bool:
-    """Say which answers may differ."""
+    """Whether a difference is intentional."""
     asked = theirs["question"]
-    if "many" in asked:  # each holds as many others
+    if "many" in asked:  # each returns a different subset of the same size
         return all(
             len(theirs[part]) == len(mine[part]) for part in ("answer", "authority", "additional")
         )
-    if ".query." in asked.lower():  # holds for all clients here: Consul's depends on the subnet
+    # kvnode's answer is valid for all clients, while Consul's depends on the subnet
+    if ".query." in asked.lower():
         scope = (r"\x01\x18\x18", r"\x01\x18\x00")
         more = [row.replace(*scope) for row in theirs["additional"]]
         return theirs | {"additional": more} == mine
-    # A service at its own name is at its node. Consul overlooks that when it is asked in capitals.
+    # A service whose address is its own name resolves to its node. Consul misses that for upper-case
+    # queries.
     return "loop" in asked and asked != asked.lower().replace("in      ", "IN      ")
 
 
@@ -175,11 +177,11 @@ OPTIONS: dict[str, dict[str, Any]] = {
 
 @pytest.fixture(params=OPTIONS)
 def consul_settings(request: pytest.FixtureRequest) -> dict[str, Any]:
-    # Consul also finds a node by the beginning of its id, and a random one may begin with "db".
+    # Consul also finds a node by a prefix of its ID, and a random ID may begin with "db".
     return OPTIONS[request.param] | {"node_id": "ffffffff-1111-4111-8111-111111111111"}
 
 
-async def test_same_answers_as_consul(
+async def test_random_queries_get_the_same_answers(
     consul: Wire, ours: Wire, consul_settings: dict[str, Any]
 ) -> None:
     await synchronised(consul)

@@ -1,4 +1,4 @@
-"""Random filter expressions on a real Consul and on kvnode: the same items, or the same complaint."""
+"""Differential tests of random filter expressions, which must give Consul's items or Consul's error."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ VALUES = [
 
 
 def expressions(chance: random.Random, path: str) -> str:
-    """Make up one expression of one to three comparisons."""
+    """Generate an expression with one to three comparisons."""
     parts = []
     for _ in range(chance.choice([1, 1, 2, 3])):
         selector, value = chance.choice(SELECTORS[path].split()), chance.choice(VALUES)
@@ -64,7 +64,7 @@ def expressions(chance: random.Random, path: str) -> str:
 
 
 def names(answer: Answer) -> list[str]:
-    """Tell which items were answered; the servers themselves differ."""
+    """Return the names of the items in a response, without the servers' own entries."""
     found = []
     for item in answer.json:
         node = item["Node"]["Node"] if isinstance(item["Node"], dict) else item["Node"]
@@ -75,14 +75,14 @@ def names(answer: Answer) -> list[str]:
 
 
 def is_wider(expression: str, complaint: str) -> bool:
-    """Say what kvnode takes and Consul does not, or in another sense, on purpose."""
-    # A text, a number or a truth can be empty; and what is not there matches no pattern.
+    """Whether kvnode intentionally accepts an expression that Consul rejects or interprets differently."""
+    # kvnode allows "is empty" on strings, numbers and booleans, and a missing value matches no pattern.
     by_name = "Meta" in expression or "Tagged" in expression
     return "Empty" in complaint or ("matches" in expression and by_name)
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_random_filters_have_the_same_answers(consul: Wire, ours: Wire, seed: int) -> None:
+async def test_random_filters_get_the_same_responses(consul: Wire, ours: Wire, seed: int) -> None:
     wires = (Wire(consul.host, consul.port), ours)
     for members in REGISTERED:
         for wire in wires:

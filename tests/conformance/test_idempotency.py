@@ -1,4 +1,4 @@
-"""``Idempotency-Key``: a write that is sent again is not done again, and is answered as before (RC-58)."""
+"""A retry with the same ``Idempotency-Key`` is not executed again and gets the first response (RC-58)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def send(
     return await wire(method, target, body, {name: key})
 
 
-def told(answer: Answer) -> tuple[Any, ...]:
+def essentials(answer: Answer) -> tuple[Any, ...]:
     headers = {name: value for name, value in answer.headers.items() if name != "date"}
     return answer.status, answer.body, headers
 
@@ -30,37 +30,39 @@ def told(answer: Answer) -> tuple[Any, ...]:
 @pytest.mark.parametrize(
     "name", ["Idempotency-Key", "idempotency-key", "IDEMPOTENCY-KEY", "iDempotenCy-kEy"]
 )
-async def test_a_counter_that_is_sent_again_counts_once(kv: Kv, key: str, name: str) -> None:
+async def test_retried_add_counts_once(kv: Kv, key: str, name: str) -> None:
     first = await send(kv.wire, key, "PUT", kv.path("n", "add=5"), name=name)
     assert first.body == b"5"
     await kv.put("n", "", "add=1")
     again = await send(kv.wire, key, "PUT", kv.path("n", "add=5"), name=name)
-    assert told(again) == told(first)
+    assert essentials(again) == essentials(first)
     assert (await kv.get("n", "raw")).body == b"6"
 
 
-async def test_a_condition_that_held_is_told_again(kv: Kv, key: str) -> None:
-    """Without a key the second would be false, and its sender would believe that it failed."""
+async def test_retried_cas_returns_the_first_result(kv: Kv, key: str) -> None:
+    """Without a key, the retry would return false, and the client would believe that its write failed."""
     first = await send(kv.wire, key, "PUT", kv.path("a", "cas=0"), "1")
     again = await send(kv.wire, key, "PUT", kv.path("a", "cas=0"), "1")
     assert (first.text, again.text) == ("true", "true")
     assert first.headers["x-kvnode-index"] == again.headers["x-kvnode-index"]
 
 
-async def test_deletions_and_the_plain_route(kv: Kv, key: str) -> None:
+async def test_deletes_and_the_plain_route_are_idempotent(kv: Kv, key: str) -> None:
     await kv.put("a", "1")
     target = f"/kv/{kv.prefix}a"
     index = (await kv.entry("a"))["ModifyIndex"]
     first = await send(kv.wire, key, "DELETE", f"{target}?cas={index}")
     await kv.put("a", "2")
-    assert told(await send(kv.wire, key, "DELETE", f"{target}?cas={index}")) == told(first)
+    assert essentials(await send(kv.wire, key, "DELETE", f"{target}?cas={index}")) == essentials(
+        first
+    )
     assert (await kv.get("a", "raw")).body == b"2"
     posted = await send(kv.wire, key + "2", "POST", target, "3")
     put = await send(kv.wire, key + "2", "PUT", target, "3")
-    assert told(put) == told(posted), "POST is PUT"
+    assert essentials(put) == essentials(posted), "POST is PUT"
 
 
-async def test_a_transaction_that_is_sent_again(kv: Kv, key: str) -> None:
+async def test_retried_transaction_returns_the_first_result(kv: Kv, key: str) -> None:
     await kv.put("word", "hello")
     ops = [
         {"KV": {"Verb": "get", "Key": kv.prefix + "word"}},
@@ -69,17 +71,21 @@ async def test_a_transaction_that_is_sent_again(kv: Kv, key: str) -> None:
     first = await send(kv.wire, key, "PUT", "/v1/txn", json.dumps(ops))
     assert (first.status, len(first.json["Results"])) == (200, 2)
     again = await send(kv.wire, key, "PUT", "/v1/txn", json.dumps(ops))
-    assert told(again) == told(first)
+    assert essentials(again) == essentials(first)
     failed = await send(kv.wire, key + "2", "PUT", "/v1/txn", json.dumps(ops))
     assert failed.status == 409
-    assert told(await send(kv.wire, key + "2", "PUT", "/v1/txn", json.dumps(ops))) == told(failed)
+    assert essentials(
+        await send(kv.wire, key + "2", "PUT", "/v1/txn", json.dumps(ops))
+    ) == essentials(failed)
 
 
-async def test_a_session_that_is_asked_for_again(wire: Wire, sessions: Sessions, key: str) -> None:
+async def test_retried_session_create_returns_the_same_session(
+    wire: Wire, sessions: Sessions, key: str
+) -> None:
     first = await send(wire, key, "PUT", "/v1/session/create", '{"Name":"x"}')
     again = await send(wire, key, "PUT", "/v1/session/create", '{"Name":"x"}')
     assert first.status == 200
-    assert told(again) == told(first)
+    assert essentials(again) == essentials(first)
     sessions.made.append(first.json["ID"])
     assert await sessions.lives(first.json["ID"])
     gone = await send(wire, key + "2", "PUT", f"/v1/session/destroy/{first.json['ID']}")
@@ -117,20 +123,20 @@ async def test_a_bad_key_is_400(kv: Kv, bad: str) -> None:
     assert (await kv.get("a")).status == 404
 
 
-async def test_a_read_with_a_key_is_a_read(kv: Kv, key: str) -> None:
+async def test_read_ignores_the_idempotency_key(kv: Kv, key: str) -> None:
     await kv.put("a", "1")
     assert (await send(kv.wire, key, "GET", kv.path("a"))).status == 200
     assert (await send(kv.wire, key, "PUT", kv.path("a"), "2")).text == "true"
 
 
-async def test_a_request_that_was_refused_leaves_the_key_free(kv: Kv, key: str) -> None:
-    """It was never in the log."""
+async def test_rejected_request_does_not_consume_the_key(kv: Kv, key: str) -> None:
+    """The request never reached the log."""
     assert (await send(kv.wire, key, "PUT", kv.path("a", "cas=x"), "1")).status == 500
     assert (await send(kv.wire, key, "PUT", kv.path("a"), "1")).text == "true"
 
 
-async def test_other_routes_do_not_take_keys(wire: Wire, key: str) -> None:
-    """An event is fired each time; nothing there is promised to be done once."""
+async def test_other_routes_ignore_the_idempotency_key(wire: Wire, key: str) -> None:
+    """The event route is not idempotent, so each request fires an event."""
     for _ in range(2):
         assert (await send(wire, key, "PUT", f"/v1/event/fire/{key}")).status == 200
     assert len((await wire("GET", f"/v1/event/list?name={key}")).json) == 2

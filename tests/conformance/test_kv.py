@@ -1,4 +1,4 @@
-"""What the KV routes store and answer."""
+"""Tests of Consul's KV API."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.http.fake_replica import FakeReplica
 SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 
 
-async def test_entry_has_its_members_in_order(kv: Kv) -> None:
-    """Session is absent when not locked."""
+async def test_entry_fields_are_in_consuls_order(kv: Kv) -> None:
+    """``Session`` is absent if the key is not locked."""
     await kv.put("a", "hello")
     assert list(await kv.entry("a")) == [
         "LockIndex",
@@ -33,14 +33,14 @@ async def test_an_empty_value_is_null(kv: Kv) -> None:
 
 
 @pytest.mark.parametrize("value", [b"\x00", bytes(range(256)), b"x" * 70_000, "ç".encode()])
-async def test_bytes_in_are_bytes_out(kv: Kv, value: bytes) -> None:
+async def test_binary_values_round_trip(kv: Kv, value: bytes) -> None:
     assert (await kv.put("a", value)).body == b"true"
     assert base64.b64decode((await kv.entry("a"))["Value"]) == value
     assert (await kv.get("a", "raw")).body == value
     assert (await kv.wire("GET", f"/kv/{kv.prefix}a")).body == value
 
 
-async def test_raw_cannot_run_as_a_page(kv: Kv) -> None:
+async def test_raw_value_cannot_execute_in_a_browser(kv: Kv) -> None:
     await kv.put("a", "<script>")
     answer = await kv.get("a", "raw")
     assert answer.headers["content-type"] == "text/plain"
@@ -77,14 +77,16 @@ async def test_keys_wins_over_recurse_and_raw(kv: Kv) -> None:
         ("keys&separator=zz", "app/w", ["app/web/a", "app/web/b"]),
     ],
 )
-async def test_separator_table(kv: Kv, query: str, prefix: str, expected: list[str]) -> None:
+async def test_separator_truncates_key_names(
+    kv: Kv, query: str, prefix: str, expected: list[str]
+) -> None:
     for key in ("app/db", "app/web/a", "app/web/b", "top"):
         await kv.put(key, "1")
     names = [key[len(kv.prefix) :] for key in (await kv.get(prefix, query)).json]
     assert names == expected
 
 
-async def test_nothing_under_a_prefix_is_404_with_the_tables_index(kv: Kv) -> None:
+async def test_empty_prefix_result_is_404_with_the_table_index(kv: Kv) -> None:
     written = await kv.put("other", "1")
     for query in ("keys", "recurse"):
         answer = await kv.get("none/", query)
@@ -93,7 +95,7 @@ async def test_nothing_under_a_prefix_is_404_with_the_tables_index(kv: Kv) -> No
 
 
 async def test_the_empty_prefix_of_an_empty_store(wire: Wire, fake: FakeReplica) -> None:
-    """Keys 200 ``[]``, recurse 404; the index is never 0."""
+    """``keys`` returns 200 with ``[]`` and ``recurse`` returns 404. The index is never 0."""
     assert fake.store.count() == 0
     keys = await wire("GET", "/v1/kv/?keys")
     assert (keys.status, keys.text, keys.index) == (200, "[]", 1)
@@ -120,7 +122,7 @@ async def test_first_write_sets_both_indexes(kv: Kv) -> None:
 
 
 @pytest.mark.parametrize(("value", "query"), [("2", ""), ("1", "flags=9")])
-async def test_another_value_or_flags_moves_modify_index(kv: Kv, value: str, query: str) -> None:
+async def test_changed_value_or_flags_advance_modify_index(kv: Kv, value: str, query: str) -> None:
     await kv.put("a", "1")
     before = await kv.entry("a")
     await kv.put("a", value, query)
@@ -139,7 +141,7 @@ async def test_an_identical_write_keeps_modify_index(kv: Kv, query: str) -> None
     assert await kv.entry("a") == before
 
 
-async def test_a_key_made_again_starts_over(kv: Kv) -> None:
+async def test_recreated_key_gets_a_new_create_index(kv: Kv) -> None:
     await kv.put("a", "1")
     before = await kv.entry("a")
     await kv.delete("a")
@@ -148,8 +150,7 @@ async def test_a_key_made_again_starts_over(kv: Kv) -> None:
     assert after["CreateIndex"] == after["ModifyIndex"] > before["ModifyIndex"]
 
 
-async def test_index_of_a_read(kv: Kv) -> None:
-    """One key, its own; a prefix, the highest under it."""
+async def test_read_index_is_the_highest_modify_index_in_its_scope(kv: Kv) -> None:
     await kv.put("p/a", "1")
     await kv.put("p/b", "1")
     await kv.put("q", "1")
@@ -159,11 +160,11 @@ async def test_index_of_a_read(kv: Kv) -> None:
         assert (await kv.get("p/", query)).index == b
         assert (await kv.get("", query)).index == q
     await kv.put("p/a", "2")
-    assert (await kv.get("p/", "keys")).index > q, "a value change moves ?keys too"
+    assert (await kv.get("p/", "keys")).index > q, "a value change also advances the index of ?keys"
 
 
-async def test_index_after_deletes_never_falls(kv: Kv) -> None:
-    """By their tombstones."""
+async def test_index_never_decreases_after_deletes(kv: Kv) -> None:
+    """Tombstones preserve the index."""
     for key in ("p/a", "p/b", "p/c"):
         await kv.put(key, "1")
     before = (await kv.get("p/", "recurse")).index
@@ -197,7 +198,7 @@ async def test_a_put_without_flags_clears_them(kv: Kv) -> None:
     assert (await kv.entry("a"))["Flags"] == 0
 
 
-async def test_cas_rows(kv: Kv) -> None:
+async def test_put_with_cas_requires_a_matching_index(kv: Kv) -> None:
     assert (await kv.put("a", "1", "cas=7")).body == b"false", "missing, so no index matches"
     assert (await kv.put("a", "1", "cas=0")).body == b"true"
     assert (await kv.put("a", "2", "cas=0")).body == b"false", "it exists"
@@ -227,10 +228,10 @@ async def test_cas_rows(kv: Kv) -> None:
         ("9" * 5000, "value out of range"),
     ],
 )
-async def test_unparsable_cas_and_flags_are_500_with_gos_text(
+async def test_unparsable_cas_and_flags_are_500_with_gos_message(
     kv: Kv, name: str, value: str, reason: str
 ) -> None:
-    """Kept at 500 on purpose."""
+    """The status is intentionally 500, as in Consul."""
     answer = await kv.put("a", "1", f"{name}={value}")
     assert answer.status == 500
     assert answer.text.startswith("strconv.ParseUint: parsing ")
@@ -252,7 +253,7 @@ async def test_unparsable_cas_and_flags_are_500_with_gos_text(
     ],
 )
 async def test_conflicting_flags_show_the_query_sorted(kv: Kv, query: str, shown: str) -> None:
-    """With a final newline."""
+    """As in Consul, the message ends with a newline."""
     answer = await kv.put("a", "1", query)
     assert (answer.status, answer.text) == (400, f"Conflicting flags: {shown}\n")
 
@@ -265,15 +266,15 @@ async def test_conflicting_flags_show_the_query_sorted(kv: Kv, query: str, shown
         (SESSION, f'invalid session "{SESSION}"'),
     ],
 )
-async def test_acquire_without_such_a_session(kv: Kv, session: str, text: str) -> None:
+async def test_acquire_with_an_invalid_session_fails(kv: Kv, session: str, text: str) -> None:
     """Patroni tests ``startswith("invalid session")``."""
     answer = await kv.put("a", "1", f"acquire={session}")
     assert (answer.status, answer.text) == (500, text)
     assert (await kv.get("a")).status == 404
 
 
-async def test_release_of_what_is_not_held(kv: Kv) -> None:
-    """Any text is allowed, nothing changes."""
+async def test_release_of_an_unlocked_key_returns_false(kv: Kv) -> None:
+    """Any string is accepted as the session ID, and nothing changes."""
     await kv.put("a", "1")
     for session in (SESSION, "any text"):
         answer = await kv.put("a", "2", f"release={session.replace(' ', '%20')}")
@@ -291,7 +292,7 @@ async def test_put_without_a_key_is_400(wire: Wire, query: str) -> None:
 # --- DELETE ---------------------------------------------------------------------
 
 
-async def test_delete_rows(kv: Kv) -> None:
+async def test_delete_with_cas_requires_a_matching_index(kv: Kv) -> None:
     assert (await kv.delete("a")).body == b"true", "also when missing"
     assert (await kv.delete("a", "cas=7")).body == b"true", "also when missing"
     await kv.put("a", "1")
@@ -303,14 +304,14 @@ async def test_delete_rows(kv: Kv) -> None:
     assert (await kv.get("a")).status == 404
 
 
-async def test_delete_recurse_takes_the_prefix(kv: Kv) -> None:
+async def test_delete_recurse_deletes_the_prefix(kv: Kv) -> None:
     for key in ("a", "a/b", "ab", "b"):
         await kv.put(key, "1")
     assert (await kv.delete("a", "recurse")).body == b"true"
     assert (await kv.get("", "keys")).json == [f"{kv.prefix}b"]
 
 
-async def test_delete_errors(kv: Kv) -> None:
+async def test_invalid_deletes_are_rejected(kv: Kv) -> None:
     answer = await kv.delete("a", "recurse&cas=0")
     assert (answer.status, answer.text) == (400, "Conflicting flags: cas=0&recurse=\n")
     answer = await kv.wire("DELETE", "/v1/kv/")
@@ -320,7 +321,9 @@ async def test_delete_errors(kv: Kv) -> None:
     assert answer.text == 'strconv.ParseUint: parsing "x": invalid syntax'
 
 
-async def test_delete_recurse_without_a_key_takes_all(wire: Wire, fake: FakeReplica) -> None:
+async def test_delete_recurse_without_a_key_deletes_everything(
+    wire: Wire, fake: FakeReplica
+) -> None:
     await wire("PUT", "/v1/kv/a", b"1")
     assert (await wire("DELETE", "/v1/kv/?recurse")).body == b"true"
     assert fake.store.count() == 0

@@ -1,4 +1,4 @@
-"""Acquire and release, and what ends a lock."""
+"""Tests of acquiring and releasing locks, and of session invalidation."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def release(kv: Kv, key: str, session: str, value: str = "v", more: str = 
 # --- acquire
 
 
-async def test_acquire_makes_and_locks_a_missing_key(kv: Kv, sessions: Sessions) -> None:
+async def test_acquire_creates_and_locks_a_missing_key(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     answer = await acquire(kv, "a", session, "v", "&flags=7")
     assert (answer.status, answer.body) == (200, b"true")
@@ -60,14 +60,16 @@ async def test_acquire_by_the_holder_updates_the_value_only(kv: Kv, sessions: Se
     await acquire(kv, "a", session, "1")
     first = await kv.entry("a")
     assert (await acquire(kv, "a", session, "1")).body == b"true"
-    assert await kv.entry("a") == first, "an identical one changes nothing"
+    assert await kv.entry("a") == first, "an identical acquire changes nothing"
     assert (await acquire(kv, "a", session, "2", "&flags=3")).body == b"true"
     entry = await kv.entry("a")
     assert (entry["LockIndex"], entry["Flags"], entry["Value"]) == (1, 3, "Mg==")
     assert entry["ModifyIndex"] > first["ModifyIndex"]
 
 
-async def test_acquire_by_another_is_false_and_changes_nothing(kv: Kv, sessions: Sessions) -> None:
+async def test_acquire_by_another_session_is_false_and_changes_nothing(
+    kv: Kv, sessions: Sessions
+) -> None:
     holder, other = await sessions.create(), await sessions.create()
     await acquire(kv, "a", holder, "1")
     before = await kv.entry("a")
@@ -93,21 +95,21 @@ async def test_acquire_by_another_is_false_and_changes_nothing(kv: Kv, sessions:
         ),
     ],
 )
-async def test_acquire_without_such_a_session(kv: Kv, session: str, text: str) -> None:
+async def test_acquire_with_an_invalid_session_fails(kv: Kv, session: str, text: str) -> None:
     """Patroni tests ``startswith("invalid session")``."""
     answer = await acquire(kv, "a", session)
     assert (answer.status, answer.text) == (500, text)
     assert (await kv.get("a")).status == 404
 
 
-async def test_acquire_with_a_session_that_was_destroyed(kv: Kv, sessions: Sessions) -> None:
+async def test_acquire_with_a_destroyed_session_fails(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     await sessions.destroy(session)
     answer = await acquire(kv, "a", session)
     assert (answer.status, answer.text) == (500, f'invalid session "{session}"')
 
 
-async def test_the_case_of_a_session_does_not_matter(kv: Kv, sessions: Sessions) -> None:
+async def test_session_id_is_case_insensitive(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     assert (await acquire(kv, "a", session.upper())).body == b"true"
     assert (await kv.entry("a"))["Session"] == session
@@ -132,7 +134,7 @@ async def test_release_clears_the_session_and_replaces_the_value(
     assert entry["ModifyIndex"] > before["ModifyIndex"]
 
 
-async def test_release_of_what_this_session_does_not_hold_is_false(
+async def test_release_by_a_session_that_is_not_the_holder_is_false(
     kv: Kv, sessions: Sessions
 ) -> None:
     holder, other = await sessions.create(), await sessions.create()
@@ -148,7 +150,7 @@ async def test_release_of_what_this_session_does_not_hold_is_false(
     assert (await release(kv, "a", "")).text == "missing session"
 
 
-async def test_pretty(kv: Kv, sessions: Sessions) -> None:
+async def test_pretty_adds_a_newline_to_lock_results(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     assert (await acquire(kv, "a", session, "1", "&pretty")).body == b"true\n"
     assert (await release(kv, "a", NOBODY, "1", "&pretty")).body == b"false\n"
@@ -161,7 +163,7 @@ async def test_pretty(kv: Kv, sessions: Sessions) -> None:
 async def test_a_plain_put_works_on_a_locked_key_and_resets_the_lock_index(
     kv: Kv, sessions: Sessions
 ) -> None:
-    """Surprising, and kept."""
+    """This is surprising, but it is what Consul does."""
     session = await sessions.create()
     await acquire(kv, "a", session, "1")
     before = await kv.entry("a")
@@ -184,11 +186,11 @@ async def test_a_delete_removes_the_lock_without_lock_delay(
     assert (await kv.entry("a"))["LockIndex"] == 1
 
 
-# --- the end of a session
+# --- session invalidation
 
 
 async def test_destroy_releases_every_key_in_one_entry(kv: Kv, sessions: Sessions) -> None:
-    """The value stays."""
+    """The values are preserved."""
     session, other = await sessions.create(), await sessions.create()
     for key in ("a", "b"):
         await acquire(kv, key, session, key)
@@ -202,7 +204,7 @@ async def test_destroy_releases_every_key_in_one_entry(kv: Kv, sessions: Session
     assert a["ModifyIndex"] == b["ModifyIndex"] > c["ModifyIndex"]
 
 
-async def test_destroy_deletes_when_it_was_asked_to(kv: Kv, sessions: Sessions) -> None:
+async def test_destroy_deletes_keys_with_behavior_delete(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create(Behavior="delete")
     await acquire(kv, "a", session)
     await kv.put("b", "1")
@@ -215,9 +217,9 @@ async def test_destroy_deletes_when_it_was_asked_to(kv: Kv, sessions: Sessions) 
 
 @pytest.mark.parametrize("behavior", ["release", "delete"])
 async def test_destroy_starts_the_lock_delay(kv: Kv, sessions: Sessions, behavior: str) -> None:
-    """Also when the key was deleted."""
+    """The lock-delay also applies if the key was deleted."""
     other = await sessions.create()
-    for number in range(3):  # a machine that stalls for so long is no reason to fail
+    for number in range(3):  # retry if the machine stalls
         key = f"a{number}"
         holder = await sessions.create(LockDelay="600ms", Behavior=behavior)
         await acquire(kv, key, holder, "1")
@@ -236,9 +238,7 @@ async def test_destroy_starts_the_lock_delay(kv: Kv, sessions: Sessions, behavio
     raise AssertionError("the lock was never refused")
 
 
-async def test_no_lock_delay_after_release_or_when_none_was_asked_for(
-    kv: Kv, sessions: Sessions
-) -> None:
+async def test_no_lock_delay_after_release_or_with_a_zero_delay(kv: Kv, sessions: Sessions) -> None:
     holder, other = await sessions.create(LockDelay="15s"), await sessions.create()
     await acquire(kv, "a", holder)
     await release(kv, "a", holder)
@@ -261,7 +261,7 @@ async def test_a_key_in_lock_delay_can_be_written(kv: Kv, sessions: Sessions) ->
 # --- waiting for a lock, as clients do
 
 
-async def test_a_waiter_is_woken_when_the_holder_lets_go(kv: Kv, sessions: Sessions) -> None:
+async def test_release_wakes_a_blocking_query(kv: Kv, sessions: Sessions) -> None:
     """``consul lock`` waits on the key."""
     session = await sessions.create()
     await acquire(kv, "a", session)
@@ -272,11 +272,11 @@ async def test_a_waiter_is_woken_when_the_holder_lets_go(kv: Kv, sessions: Sessi
     assert "Session" not in answer.json[0]
 
 
-# --- our own route
+# --- the plain route, /kv
 
 
 async def test_the_plain_route_locks_and_releases(kv: Kv, sessions: Sessions) -> None:
-    """The status says it."""
+    """The plain route reports the outcome in the status code."""
     holder, other = await sessions.create(), await sessions.create()
     path = f"/kv/{kv.prefix}a"
     locked = await kv.wire("PUT", f"{path}?acquire={holder}", "v")

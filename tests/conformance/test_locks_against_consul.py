@@ -1,7 +1,7 @@
-"""Random sessions, locks and transactions on a real Consul and on kvnode, and the answers compared.
+"""Differential tests of random sessions, locks and transactions against Consul.
 
-As ``test_against_consul``, whose differences are not repeated here: indexes are renamed in the order of
-first sight, and so are the ids of sessions. Time is left out: a lock-delay is nothing or a minute.
+Indexes and session IDs are renumbered as in ``test_against_consul``, which also covers the known KV
+differences. The tests do not depend on timing, because a lock-delay is either zero or a minute.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ VERBS = [
     "delete-cas",
     "nope",
 ]
-"""No ``delete-tree``: some time after one Consul 1.8.7 falls over (``panic: close of closed channel``)."""
+"""``delete-tree`` is omitted because it makes Consul 1.8.7 crash later (``close of closed channel``)."""
 
 
 class LockSide(Side):
-    """One system, with the ids of its sessions renamed too."""
+    """One of the compared systems, with its session IDs renumbered too."""
 
     def __init__(self, wire: Wire) -> None:
         super().__init__(wire)
@@ -52,7 +52,9 @@ class LockSide(Side):
         self.ids: dict[bytes, bytes] = {NOBODY.encode(): b"nobody"}
 
     def concrete(self, text: str) -> str:
-        """Fill in this system's ids and indexes: ``$3`` is the fourth session, ``@a`` a key's index."""
+        """Substitute this system's IDs and indexes: ``$3`` is the fourth session, and ``@a`` is a key's
+        index.
+        """
         text = re.sub(r"\$(\d+)", lambda match: self.session(int(match[1])), text)
         return re.sub(r'"?@([\w/]+)"?', lambda match: str(self.current.get(match[1], 1)), text)
 
@@ -64,20 +66,20 @@ class LockSide(Side):
             method, self.concrete(target), self.concrete(body.decode()).encode()
         )
         headers = {n: v for n, v in answer.headers.items() if n in COMPARED}
-        if answer.status == 500:  # Consul says that it knows no leader
+        if answer.status == 500:  # Consul reports no known leader
             headers = {n: v for n, v in headers.items() if not n.startswith("x-consul-")}
         text = answer.body
         if target.startswith("/v1/session/create") and answer.status == 200:
             self.sessions.append(answer.json["ID"])
         if answer.status == 200 and target.startswith(("/v1/session/list", "/v1/session/node")):
-            # In the order of ids, which are drawn by chance: compared in the order of birth.
+            # Sessions are sorted by their random IDs, so compare them in order of creation.
             assert answer.json == sorted(answer.json, key=lambda found: str(found["ID"]))
             born = sorted(answer.json, key=lambda found: int(found["CreateIndex"]))
             text = json.dumps(born, separators=(",", ":")).encode()
         if "x-consul-index" in headers:
             headers["x-consul-index"] = str(self.rename(int(headers["x-consul-index"])))
         text = INDEX.sub(lambda match: b"%b %d" % (match[1], self.rename(int(match[2]))), text)
-        # It may be that of the very entry, which is taken back: here it gets no index of its own.
+        # The index may be that of the rolled-back entry itself, which kvnode does not assign.
         text = re.sub(rb"modify index \d+ != \d+", b"modify index", text)
         text = UUID.sub(lambda match: self.name(match[0]), text)
         return answer, (answer.status, headers, text)
@@ -89,17 +91,18 @@ class LockSide(Side):
         return self.ids.get(session, b"unknown")
 
     async def look(self) -> None:
-        """Learn the indexes of the keys."""
+        """Read the current indexes of the keys."""
         answer = await self.wire("GET", "/v1/kv/?recurse")
         self.current = {e["Key"]: e["ModifyIndex"] for e in answer.json} if answer.body else {}
 
 
 def wanted_difference(target: str, body: str, theirs: Answer, mine: Answer) -> bool:
-    """Say what we do otherwise on purpose."""
+    """Whether a difference is intentional."""
     if target == "/v1/txn" and theirs.status == mine.status == 409:
-        # Bound to fail whatever the leader's clock says, so it is not asked.
+        # The transaction must fail regardless of lock-delays, so kvnode does not consult the leader's
+        # clock.
         return b"lock delay" in theirs.body and ('"nope"' in body or '"Key": ""' in body)
-    # A session that cannot be one is a mistake of the request, and told before a lock-delay is looked at.
+    # kvnode reports a malformed session ID before it checks the lock-delay.
     return theirs.body == b"false" and mine.status == 500 and "acquire=" in target
 
 
@@ -127,7 +130,7 @@ def who(chance: random.Random, sessions: int) -> str:
 
 
 def requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
-    """Make up requests: mostly sensible, some not."""
+    """Generate random requests, most of them valid."""
     chance = random.Random(seed)
     sessions = 0
     kinds = ["create", "session", "lock", "write", "read", "txn"]
@@ -167,7 +170,7 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_random_locks_and_transactions_have_the_same_answers(
+async def test_random_locks_and_transactions_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
 ) -> None:
     sides = [LockSide(Wire(consul.host, consul.port)), LockSide(ours)]

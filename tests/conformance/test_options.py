@@ -1,4 +1,6 @@
-"""Options of requests: what Consul documents is done, harmless, or refused as Consul does."""
+"""Each request option that Consul documents is implemented, harmless to ignore, or rejected as in
+Consul.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +40,10 @@ async def test_members_are_filtered(wire: Wire) -> None:
         ("application/json", "application/json"),
     ],
 )
-async def test_prometheus_is_answered_in_its_format(wire: Wire, accepted: str, kind: str) -> None:
-    """As of Consul 1.7.2: a scraper needs no ``?format``."""
+async def test_accept_header_selects_the_metrics_format(
+    wire: Wire, accepted: str, kind: str
+) -> None:
+    """Since Consul 1.7.2, a scraper does not need ``?format``."""
     answer = await wire("GET", "/v1/agent/metrics", headers={"Accept": accepted})
     assert answer.headers["content-type"] == kind
 
@@ -55,8 +59,8 @@ async def test_prometheus_is_answered_in_its_format(wire: Wire, accepted: str, k
         ("PUT", "/v1/agent/service/register"),
     ],
 )
-async def test_there_is_one_namespace(wire: Wire, method: str, path: str) -> None:
-    """A value of another team's must not be read or written."""
+async def test_namespaces_and_partitions_are_rejected(wire: Wire, method: str, path: str) -> None:
+    """Ignoring the parameter could read or overwrite another team's data."""
     answer = await wire(method, path, headers={"X-Consul-Namespace": "team"})
     assert (answer.status, answer.text) == (
         400,
@@ -67,15 +71,13 @@ async def test_there_is_one_namespace(wire: Wire, method: str, path: str) -> Non
 
 
 @pytest.mark.parametrize("path", ["self", "members", "services", "checks", "metrics", "host"])
-async def test_an_agent_has_one_datacenter(wire: Wire, path: str) -> None:
+async def test_agent_routes_ignore_the_datacenter(wire: Wire, path: str) -> None:
     """Go's client sends its datacenter with each request."""
     assert (await wire("GET", f"/v1/agent/{path}?dc=other")).status == 200
 
 
 @pytest.mark.parametrize("path", ["catalog/services", "catalog/service/x", "health/service/x"])
-async def test_cached_reads_are_answered_without_a_leader(
-    wire: Wire, fake: FakeReplica, path: str
-) -> None:
+async def test_cached_reads_work_without_a_leader(wire: Wire, fake: FakeReplica, path: str) -> None:
     fake.read_error = NoLeader("nobody leads")
     assert (await wire("GET", f"/v1/{path}")).status == 500
     answer = await wire("GET", f"/v1/{path}?cached")
@@ -98,15 +100,15 @@ async def test_cached_reads_are_answered_without_a_leader(
         ("health/node/kvnode-0", []),
     ],
 )
-async def test_what_a_peer_has_is_not_ours(wire: Wire, path: str, nothing: object) -> None:
-    """There are no peers, and so nothing of theirs."""
+async def test_peer_parameter_selects_nothing(wire: Wire, path: str, nothing: object) -> None:
+    """Kvnode has no cluster peering, so no entry is imported."""
     assert (await wire("GET", f"/v1/{path}")).json
     answer = await wire("GET", f"/v1/{path}?peer=other")
     assert (answer.status, answer.json) == (200, nothing)
 
 
-async def test_an_agents_service_is_waited_for_by_its_hash(wire: Wire, node: Target) -> None:
-    """Ignored, the option would let a client ask as fast as it can."""
+async def test_agent_service_supports_hash_based_blocking(wire: Wire, node: Target) -> None:
+    """If the option were ignored, a watching client would poll in a tight loop."""
     path = "/v1/agent/service/hashed"
     await wire("PUT", "/v1/agent/service/register", '{"Name":"hashed"}')
     known = (await wire("GET", path)).headers["x-consul-contenthash"]
@@ -126,8 +128,8 @@ async def test_an_agents_service_is_waited_for_by_its_hash(wire: Wire, node: Tar
     await other.close()
 
 
-async def test_the_health_of_a_service_is_told_in_text(wire: Wire) -> None:
-    """For load balancers; by header as by ``?format=text``."""
+async def test_service_health_is_available_as_plain_text(wire: Wire) -> None:
+    """Load balancers select it with the Accept header or with ``?format=text``."""
     await wire("PUT", "/v1/agent/service/register", '{"Name":"told"}')
     for path, accepted in (("told?format=text", "*/*"), ("told", "text/plain")):
         answer = await wire(
@@ -137,7 +139,7 @@ async def test_the_health_of_a_service_is_told_in_text(wire: Wire) -> None:
     await wire("PUT", "/v1/agent/service/deregister/told")
 
 
-async def test_there_is_no_other_datacenter_to_join(wire: Wire) -> None:
-    """Its servers are not to become members of this cluster."""
+async def test_wan_join_is_rejected(wire: Wire) -> None:
+    """Servers of another datacenter must not become members of this cluster."""
     answer = await wire("PUT", "/v1/agent/join/127.0.0.1:1?wan=1")
     assert (answer.status, answer.text) == (500, "WAN Federation is disabled")

@@ -1,4 +1,4 @@
-"""The plain API, pods, health, metrics, the page; and what Consul's routes say of a cluster."""
+"""Tests of kvnode's own routes (``/kv``, health, pods, metrics, web UI) and of Consul's cluster routes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.http.fake_replica import ME, OTHER, FakeReplica
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST"])
-async def test_body_in_body_out(kv: Kv, method: str) -> None:
+async def test_plain_route_stores_and_returns_the_raw_body(kv: Kv, method: str) -> None:
     path = f"/kv/{kv.prefix}greeting"
     answer = await kv.wire(method, path, b"hello")
     assert (answer.status, answer.text) == (200, "stored\n")
@@ -80,8 +80,10 @@ async def test_plain_delete_of_a_tree(kv: Kv) -> None:
         ("PATCH", "/kv/a", 405),
     ],
 )
-async def test_plain_mistakes_are_4xx(wire: Wire, method: str, target: str, status: int) -> None:
-    """500 never by design."""
+async def test_invalid_plain_requests_are_4xx(
+    wire: Wire, method: str, target: str, status: int
+) -> None:
+    """Unlike ``/v1``, the plain route never returns 500 for invalid input."""
     answer = await wire(method, target, b"x" if method == "PUT" else b"")
     assert answer.status == status
 
@@ -129,8 +131,8 @@ async def test_ready_names_the_check_that_failed(
     assert (as_from_etcd.status, as_from_etcd.text) == (answer.status, answer.text)
 
 
-async def test_liveness_asks_nothing_but_the_loop(wire: Wire, fake: FakeReplica) -> None:
-    """A restart brings no quorum back."""
+async def test_liveness_does_not_depend_on_a_leader(wire: Wire, fake: FakeReplica) -> None:
+    """A restart does not restore a quorum."""
     fake.state = fake.state._replace(leader_id=None, leader_lost_ms=10**9, state="joining")
     assert (await wire("GET", "/health/live")).status == 200
     assert (await wire("GET", "/health/startup")).status == 200
@@ -190,8 +192,8 @@ async def test_pods_is_a_table_for_curl_and_json_by_accept(wire: Wire, fake: Fak
     assert [row["name"] for row in answer.json] == ["kvnode-0", "kvnode-1", ""]
 
 
-async def test_pods_says_when_data_differs(wire: Wire, fake: FakeReplica) -> None:
-    """RC-74."""
+async def test_pods_reports_diverged_data(wire: Wire, fake: FakeReplica) -> None:
+    """See RC-74."""
     fake.pod_rows = [pod("a"), pod("b", digest="cd" * 16)]
     assert "THE DATA DIFFERS" in (await wire("GET", "/pods")).text
 
@@ -200,7 +202,7 @@ async def test_pods_says_when_data_differs(wire: Wire, fake: FakeReplica) -> Non
 
 
 async def test_leader_and_peers_agree_with_self(wire: Wire) -> None:
-    """A client suite checks it."""
+    """The test suite of one Consul client checks this."""
     leader = (await wire("GET", "/v1/status/leader")).json
     assert leader in (await wire("GET", "/v1/status/peers")).json
     own = (await wire("GET", "/v1/agent/self")).json
@@ -212,7 +214,7 @@ async def test_status_carries_no_query_headers(wire: Wire) -> None:
     assert "x-consul-index" not in answer.headers
 
 
-async def test_agent_self_has_what_clients_read(wire: Wire) -> None:
+async def test_agent_self_has_the_fields_that_clients_read(wire: Wire) -> None:
     own = (await wire("GET", "/v1/agent/self")).json
     assert {"Config", "DebugConfig", "Coord", "Member", "Stats", "Meta"} <= set(own)
     config = own["Config"]
@@ -239,7 +241,7 @@ async def test_agent_self_has_what_clients_read(wire: Wire) -> None:
     assert own["Member"]["Addr"]
 
 
-async def test_members(wire: Wire, fake: FakeReplica) -> None:
+async def test_members_have_consuls_fields(wire: Wire, fake: FakeReplica) -> None:
     first, second = (await wire("GET", "/v1/agent/members?segment=_all")).json
     assert list(first) == [
         "Name",
@@ -255,7 +257,7 @@ async def test_members(wire: Wire, fake: FakeReplica) -> None:
         "DelegateCur",
     ]
     assert (first["Name"], first["Addr"], first["Status"]) == ("kvnode-0", "10.0.0.1", 1)
-    assert second["Status"] == 4, "not connected: failed"
+    assert second["Status"] == 4, "a disconnected member is failed"
     assert first["Tags"]["role"] == "consul"
     assert first["Tags"]["id"] == ME
     assert (await wire("GET", "/v1/agent/members?wan")).json[0]["Name"] == "kvnode-0.dc1"
@@ -306,7 +308,7 @@ async def test_transfer_leader(wire: Wire, fake: FakeReplica) -> None:
     assert (await wire("POST", path)).status == 500
 
 
-# --- metrics, pages -------------------------------------------------------------------------
+# --- metrics and web UI ---------------------------------------------------------------------
 
 
 async def test_metrics_count_requests_and_show_the_replica(kv: Kv) -> None:
@@ -319,7 +321,7 @@ async def test_metrics_count_requests_and_show_the_replica(kv: Kv) -> None:
         assert f"\n{name} " in body
 
 
-async def test_agent_metrics_is_consuls_document(wire: Wire) -> None:
+async def test_agent_metrics_has_consuls_format(wire: Wire) -> None:
     document = (await wire("GET", "/v1/agent/metrics")).json
     assert list(document) == ["Timestamp", "Gauges", "Points", "Counters", "Samples"]
     assert any(gauge["Name"] == "kvnode_raft_term" for gauge in document["Gauges"])
@@ -336,7 +338,7 @@ async def test_openapi_names_every_route(wire: Wire) -> None:
     assert {"/v1/kv/{key}", "/kv/{key}", "/pods", "/health/ready"} <= set(document["paths"])
 
 
-async def test_the_page_is_served_with_a_strict_policy(wire: Wire) -> None:
+async def test_web_ui_has_a_strict_content_security_policy(wire: Wire) -> None:
     page = await wire("GET", "/ui/")
     assert page.status == 200
     assert page.headers["content-type"] == "text/html; charset=utf-8"
@@ -354,8 +356,7 @@ async def test_the_page_is_served_with_a_strict_policy(wire: Wire) -> None:
     assert (await wire("GET", "/ui/__init__.py")).status == 404
 
 
-async def test_stored_keys_are_commands_of_the_log(kv: Kv, fake: FakeReplica) -> None:
-    """What reaches the log is the decoded key and the exact bytes."""
+async def test_put_proposes_the_decoded_key_and_the_exact_value(kv: Kv, fake: FakeReplica) -> None:
     await kv.put("a b", b"\x00\xff", "flags=3&cas=0")
     assert fake.commands == [KvSet(f"{kv.prefix}a b".encode(), b"\x00\xff", 3, 0)]
     assert fake.store.applied_index > Index(0)

@@ -1,4 +1,4 @@
-"""Random prepared queries on a real Consul and on kvnode: made, read, executed, changed, deleted."""
+"""Differential tests of creating, reading, executing, updating and deleting random prepared queries."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ REGISTERED = [
      "Check": {"CheckID": "c2", "Name": "c2", "Status": "critical", "ServiceID": "d"}},
 ]  # fmt: skip
 BAD_PLACE = re.compile(r"Bad (evaluation for|format) .*", re.DOTALL)
-"""What is wrong with ``${bad}`` each says in words of its own."""
+"""The two systems word the error for ``${bad}`` differently."""
 ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def definition(chance: random.Random) -> dict[str, Any]:
-    """Make up a query: mostly sensible, some not."""
+    """Generate a random query definition, which is usually valid."""
 
     def some(rate: float, **members: Any) -> dict[str, Any]:
         return {name: value for name, value in members.items() if chance.random() < rate}
@@ -64,7 +64,7 @@ def definition(chance: random.Random) -> dict[str, Any]:
 
 
 class Side:
-    """One system; what tells the two apart is left out."""
+    """One of the compared systems, without the data that identifies it."""
 
     def __init__(self, wire: Wire) -> None:
         self.wire = wire
@@ -89,7 +89,7 @@ class Side:
 
 
 def alike(value: Any) -> Any:
-    """Leave out indexes and what Consul repeats of the headers, and order what comes by chance."""
+    """Remove indexes and the header values that Consul repeats in the body, and sort shuffled lists."""
     if isinstance(value, list):
         return sorted(map(alike, value), key=json.dumps)
     if isinstance(value, dict):
@@ -128,7 +128,7 @@ BAD_PATTERNS = ["(", "^(", "a)", "[a", "*", "a**", "(?P<n", "(?z)", "x{2,1}", "x
                 "[[:foo:]]", "(?i", "(?P=a)", "\\pX", "(((x{30}){30}){30})"]  # fmt: skip
 
 
-async def test_a_bad_pattern_is_refused_in_consuls_words(consul: Wire, ours: Wire) -> None:
+async def test_invalid_pattern_gets_consuls_error_message(consul: Wire, ours: Wire) -> None:
     await synchronised(consul)
     answers: list[dict[str, str]] = []
     for wire in (consul, ours):
@@ -141,7 +141,7 @@ async def test_a_bad_pattern_is_refused_in_consuls_words(consul: Wire, ours: Wir
     assert answers[1] == answers[0]
 
 
-async def test_same_answers_as_consul(consul: Wire, ours: Wire) -> None:
+async def test_random_queries_get_the_same_responses(consul: Wire, ours: Wire) -> None:
     await synchronised(consul)
     for members in REGISTERED:
         for wire in (consul, ours):

@@ -1,4 +1,4 @@
-"""A read replica is shown as one, wherever members are listed."""
+"""Every route that lists members identifies the read replicas."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.http.fake_replica import ME, OTHER, FakeReplica
 
 @pytest.fixture
 def context() -> HttpContext:
-    """Two members: the second is a read replica."""
+    """Return a context with two members, of which the second is a read replica."""
     replica = FakeReplica()
     first, second = replica.state.members
     second = second._replace(voter=False, read_replica=True)
@@ -33,7 +33,7 @@ async def get(context: HttpContext, path: str) -> bytes:
         await server.close()
 
 
-async def test_in_the_configuration_it_does_not_vote(context: HttpContext) -> None:
+async def test_raft_configuration_shows_a_read_replica_as_non_voter(context: HttpContext) -> None:
     body = json.loads(await get(context, "/v1/operator/raft/configuration"))
     assert [(s["Node"], s["Voter"]) for s in body["Servers"]] == [
         ("kvnode-0", True),
@@ -41,12 +41,12 @@ async def test_in_the_configuration_it_does_not_vote(context: HttpContext) -> No
     ]
 
 
-async def test_among_the_members_it_has_a_tag(context: HttpContext) -> None:
+async def test_agent_members_tags_a_read_replica(context: HttpContext) -> None:
     body = await get(context, "/v1/agent/members")
     assert [m.read_replica for m in parse_members(body)] == [False, True]
 
 
-async def test_in_the_autopilots_state_it_has_a_type_and_a_list(context: HttpContext) -> None:
+async def test_autopilot_state_lists_read_replicas(context: HttpContext) -> None:
     body = json.loads(await get(context, "/v1/operator/autopilot/state"))
     kinds = {node: server["NodeType"] for node, server in body["Servers"].items()}
     assert kinds == {ME: "voter", OTHER: "read-replica"}

@@ -1,4 +1,4 @@
-"""Paths, methods, redirects."""
+"""Tests of paths, methods and redirects."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.conformance.wire import Kv, Wire
     ],
 )
 async def test_get_of_an_unclean_path_is_301(wire: Wire, target: str, location: str) -> None:
-    """GET keeps Consul's 301."""
+    """GET gets 301, as in Consul."""
     answer = await wire("GET", target)
     assert (answer.status, answer.headers["location"]) == (301, location)
     shown = location.replace("&", "&amp;")
@@ -49,7 +49,7 @@ async def test_write_to_an_unclean_path_is_307(wire: Wire, kv: Kv, method: str) 
     assert (await kv.get("", "keys")).status == 404
 
 
-async def test_percent_2f_separates_and_percent_252f_is_text(wire: Wire, kv: Kv) -> None:
+async def test_percent_2f_is_a_separator_and_percent_252f_is_not(wire: Wire, kv: Kv) -> None:
     await wire("PUT", f"/v1/kv/{kv.prefix}a%2Fb", b"1")
     await wire("PUT", f"/v1/kv/{kv.prefix}c%252Fd", b"2")
     assert (await kv.get("", "keys")).json == [f"{kv.prefix}a/b", f"{kv.prefix}c%2Fd"]
@@ -64,15 +64,15 @@ async def test_percent_2f_separates_and_percent_252f_is_text(wire: Wire, kv: Kv)
 async def test_non_printable_path_is_400_with_empty_body(
     wire: Wire, kv: Kv, method: str, bad: str
 ) -> None:
-    """Also U+0085, U+2028 and the no-break space, as Go's ``unicode.IsPrint`` says."""
+    """This includes U+0085, U+2028 and the no-break space, as in Go's ``unicode.IsPrint``."""
     answer = await wire(method, f"/v1/kv/{kv.prefix}a{bad}b", b"x" if method == "PUT" else b"")
     assert (answer.status, answer.body) == (400, b"")
     assert (await kv.get("", "keys")).status == 404
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])
-async def test_a_path_that_is_no_key_is_explained(wire: Wire, method: str) -> None:
-    """Under ``/v1`` the body stays Consul's, so that the reason is in the head."""
+async def test_invalid_path_error_gives_a_reason(wire: Wire, method: str) -> None:
+    """Under ``/v1`` the body must be Consul's, so the reason is in a header."""
     refused = await wire(method, "/v1/kv/a%C2%A0b")
     assert "no-break space" in refused.headers["x-kvnode-reason"]
     refused = await wire(method, "/kv/a%C2%A0b")
@@ -102,7 +102,7 @@ async def test_malformed_escape_is_400(wire: Wire, bad: str) -> None:
     ],
 )
 async def test_options_and_405_name_the_methods(wire: Wire, target: str, allow: str) -> None:
-    """OPTIONS first, comma without space; POST on KV works but is not listed."""
+    """``Allow`` lists OPTIONS first and has no spaces. POST works on keys but is not listed."""
     answer = await wire("OPTIONS", target)
     assert (answer.status, answer.body, answer.headers["allow"]) == (200, b"", allow)
     answer = await wire("PATCH", target)
@@ -117,7 +117,6 @@ async def test_head_is_405_on_v1(wire: Wire, target: str) -> None:
 
 
 async def test_head_works_on_own_routes(wire: Wire, kv: Kv) -> None:
-    """HEAD is answered off /v1 only."""
     await kv.put("a", "hello")
     answer = await wire("HEAD", f"/kv/{kv.prefix}a")
     assert (answer.status, answer.headers["content-length"], answer.body) == (200, "5", b"")
@@ -132,7 +131,7 @@ async def test_post_is_put(kv: Kv) -> None:
 
 
 async def test_unknown_paths_are_404(wire: Wire) -> None:
-    """As Consul from 1.10 on."""
+    """The messages are those of Consul 1.10 and later."""
     answer = await wire("GET", "/v1/nothing")
     assert answer.status == 404
     assert answer.text == "Invalid URL path: not a recognized HTTP API endpoint\n"

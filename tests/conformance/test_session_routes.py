@@ -1,4 +1,4 @@
-"""The life of a session over HTTP."""
+"""Tests of the session routes."""
 
 from __future__ import annotations
 
@@ -70,8 +70,8 @@ async def test_a_session_without_a_body_has_the_defaults(wire: Wire, sessions: S
     }
 
 
-async def test_what_patroni_sends(sessions: Sessions) -> None:
-    """Lower case, old names, fractions."""
+async def test_patronis_request_body_is_accepted(sessions: Sessions) -> None:
+    """Patroni sends lower-case names, the old ``Checks`` field, and fractional durations."""
     found = await described(
         sessions, name="x", checks=[], lockdelay="0.001s", behavior="delete", ttl="15.0s"
     )
@@ -95,8 +95,10 @@ async def test_what_patroni_sends(sessions: Sessions) -> None:
         (-5, -5_000_000_000),
     ],
 )
-async def test_lock_delays(sessions: Sessions, given: object, nanoseconds: int) -> None:
-    """Below 1000 they are seconds, whatever unit they came in."""
+async def test_lock_delay_is_parsed_as_in_consul(
+    sessions: Sessions, given: object, nanoseconds: int
+) -> None:
+    """A value below 1000 ns is interpreted as seconds."""
     assert (await described(sessions, LockDelay=given))["LockDelay"] == nanoseconds
 
 
@@ -112,12 +114,14 @@ async def test_lock_delays(sessions: Sessions, given: object, nanoseconds: int) 
         ({"ServiceChecks": []}, ["serfHealth"]),
     ],
 )
-async def test_checks(sessions: Sessions, members: dict[str, Any], checks: list[str]) -> None:
+async def test_checks_and_node_checks_are_combined(
+    sessions: Sessions, members: dict[str, Any], checks: list[str]
+) -> None:
     assert (await described(sessions, **members))["NodeChecks"] == checks
 
 
-async def test_names_are_text_of_any_kind(sessions: Sessions) -> None:
-    """Escaped as Go does."""
+async def test_name_may_contain_any_character(sessions: Sessions) -> None:
+    """The name is escaped as in Go's JSON."""
     session = await sessions.create(Name='<&>"ç\u2028')
     answer = await sessions.info(session)
     assert answer.json[0]["Name"] == '<&>"ç\u2028'
@@ -139,8 +143,8 @@ async def test_names_are_text_of_any_kind(sessions: Sessions) -> None:
         '{"Name":"\\ud800"}',
     ],
 )
-async def test_bodies_that_are_taken(wire: Wire, sessions: Sessions, body: str) -> None:
-    """What stands behind the document is not looked at."""
+async def test_lenient_bodies_are_accepted(wire: Wire, sessions: Sessions, body: str) -> None:
+    """Data after the JSON document is ignored."""
     answer = await create(wire, body)
     assert answer.status == 200, answer
     sessions.made.append(answer.json["ID"])
@@ -169,7 +173,7 @@ async def test_bodies_that_are_taken(wire: Wire, sessions: Sessions, body: str) 
     ],
     ids=lambda value: value[:30],
 )
-async def test_bodies_that_are_refused(wire: Wire, body: str, reason: str) -> None:
+async def test_malformed_bodies_are_rejected(wire: Wire, body: str, reason: str) -> None:
     answer = await create(wire, body)
     assert answer.status == 400
     assert answer.text.startswith(f"Request decode failed: {reason}")
@@ -195,18 +199,20 @@ BOUNDS = f"must be between [{TTL_MIN_MS}ms=24h0m0s]"
     ],
     ids=str,
 )
-async def test_sessions_that_cannot_be(
+async def test_invalid_sessions_are_rejected(
     wire: Wire, sessions: Sessions, members: dict[str, Any], text: str
 ) -> None:
-    """All of these are 500, and clients match on the text."""
+    """As in Consul, the status is 500, and clients match on the message."""
     before = (await wire("GET", "/v1/session/list")).index
     answer = await wire("PUT", "/v1/session/create", json.dumps(members))
     assert (answer.status, answer.text) == (500, text)
     assert (await wire("GET", "/v1/session/list")).index == before
 
 
-async def test_a_session_of_another_node(wire: Wire, sessions: Sessions, fake: FakeReplica) -> None:
-    """A node that cannot be reached has a critical check."""
+async def test_session_of_an_unreachable_node_needs_empty_checks(
+    wire: Wire, sessions: Sessions, fake: FakeReplica
+) -> None:
+    """An unreachable node has a critical ``serfHealth`` check."""
     node = {"Node": "kvnode-1", "Address": "10.0.0.2", "Check": {"CheckID": "serfHealth"}}
     await wire("PUT", "/v1/catalog/register", json.dumps(node))
     answer = await create(wire, '{"Node":"kvnode-1"}')
@@ -215,7 +221,7 @@ async def test_a_session_of_another_node(wire: Wire, sessions: Sessions, fake: F
 
 
 async def test_a_chunked_body_is_read(node: Target, sessions: Sessions) -> None:
-    """Consul ignores it."""
+    """Consul ignores a chunked body here."""
     reader, writer = await sessions.wire.connect()
     writer.write(
         b"PUT /v1/session/create HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -230,7 +236,7 @@ async def test_a_chunked_body_is_read(node: Target, sessions: Sessions) -> None:
     assert found["Name"] == "chunked"
 
 
-async def test_pretty_answers(wire: Wire, sessions: Sessions) -> None:
+async def test_pretty_indents_session_responses(wire: Wire, sessions: Sessions) -> None:
     answer = await create(wire, "", "?pretty")
     sessions.made.append(answer.json["ID"])
     assert answer.text == f'{{\n    "ID": "{answer.json["ID"]}"\n}}\n'
@@ -261,7 +267,7 @@ async def test_pretty_answers(wire: Wire, sessions: Sessions) -> None:
         ),
     ],
 )
-async def test_ids_that_are_none(
+async def test_malformed_session_ids_are_rejected(
     wire: Wire, action: str, session: str, status: int, text: str
 ) -> None:
     method = "GET" if action == "info" else "PUT"
@@ -291,8 +297,8 @@ async def test_destroy_ends_a_session(sessions: Sessions) -> None:
     assert (await sessions.renew(session)).status == 404
 
 
-async def test_renew_answers_with_the_session(sessions: Sessions) -> None:
-    """Clients read its TTL and adapt."""
+async def test_renew_returns_the_session(sessions: Sessions) -> None:
+    """Clients read the TTL from it and adjust their renewal interval."""
     session = await sessions.create(TTL="10s", Name="n")
     answer = await sessions.renew(session)
     assert answer.status == 200
@@ -326,18 +332,18 @@ async def test_reads_carry_the_sessions_index(kv: Kv, sessions: Sessions) -> Non
             assert answer.index == made
             assert answer.headers["x-consul-knownleader"] == "true"
             assert int(answer.headers["x-consul-lastcontact"]) >= 0
-            assert answer.headers["x-consul-effective-consistency"] == query[1:] or "leader"
+            assert answer.headers["x-consul-effective-consistency"] == (query[1:] or "leader")
     await sessions.destroy(session)
     assert (await sessions.info(session)).index > made
 
 
 async def test_the_index_is_never_0(wire: Wire, fake: FakeReplica) -> None:
-    """RC-64."""
+    """See RC-64."""
     assert (await wire("GET", "/v1/session/list")).index == 1
 
 
-async def test_the_shortest_ttl_is_told(wire: Wire) -> None:
-    """Patroni reads it after an invalid-TTL answer."""
+async def test_agent_self_reports_the_minimum_ttl(wire: Wire) -> None:
+    """Patroni reads it after an invalid-TTL error."""
     config = (await wire("GET", "/v1/agent/self")).json["Config"]
     assert config["SessionTTLMin"] == TTL_MIN_MS * 10**6
 
@@ -352,12 +358,12 @@ async def test_the_shortest_ttl_is_told(wire: Wire) -> None:
         ("HEAD", "list", "OPTIONS,GET"),
     ],
 )
-async def test_other_methods(wire: Wire, method: str, path: str, allow: str) -> None:
+async def test_other_methods_are_405(wire: Wire, method: str, path: str, allow: str) -> None:
     answer = await wire(method, f"/v1/session/{path}")
     assert (answer.status, answer.headers["allow"]) == (405, allow)
 
 
-async def test_paths(wire: Wire) -> None:
+async def test_trailing_slashes_are_handled_as_in_consul(wire: Wire) -> None:
     assert (await wire("GET", "/v1/session/list/")).status == 404
     assert (await wire("GET", "/v1/session/")).status == 404
     assert (await wire("GET", "/v1/session/info")).headers["location"] == "/v1/session/info/"
@@ -378,7 +384,7 @@ async def test_paths(wire: Wire) -> None:
         ),
     ],
 )
-async def test_bad_options(
+async def test_invalid_options_are_rejected(
     wire: Wire, sessions: Sessions, query: str, status: int, text: str
 ) -> None:
     for path in ("list", f"info/{NOBODY}", "node/n"):
@@ -388,7 +394,7 @@ async def test_bad_options(
     for path in ("create", f"destroy/{NOBODY}"):
         answer = await wire("PUT", f"/v1/session/{path}?{query}")
         if reading:
-            assert answer.status == 200, "a write has no use for it"
+            assert answer.status == 200, "a write ignores this option"
             if path == "create":
                 sessions.made.append(answer.json["ID"])
         else:
@@ -399,7 +405,7 @@ async def test_bad_options(
 
 
 async def settle(sessions: Sessions) -> None:
-    """Until everything sent before has certainly been handled."""
+    """Wait until all earlier requests have been handled."""
     for _ in range(4):
         await sessions.wire("GET", "/v1/session/list")
 
@@ -419,7 +425,7 @@ async def test_a_list_wakes_for_any_session(node: Target, sessions: Sessions) ->
     await other.close()
 
 
-async def test_an_info_wakes_when_its_session_ends(node: Target, sessions: Sessions) -> None:
+async def test_info_wakes_when_its_session_is_destroyed(node: Target, sessions: Sessions) -> None:
     other = Wire(node.host, node.port)
     session = await sessions.create()
     index = (await sessions.info(session)).index
@@ -427,14 +433,14 @@ async def test_an_info_wakes_when_its_session_ends(node: Target, sessions: Sessi
     await settle(sessions)
     await sessions.create()
     await settle(sessions)
-    assert not parked.done(), "another session's beginning is none of its business"
+    assert not parked.done(), "creating another session must not wake the query"
     await sessions.destroy(session)
     answer = await asyncio.wait_for(parked, 10)
     assert (answer.text, answer.index > index) == ("[]", True)
     await other.close()
 
 
-async def test_a_blocking_read_ends_with_its_time(sessions: Sessions) -> None:
+async def test_blocking_read_returns_on_timeout(sessions: Sessions) -> None:
     session = await sessions.create()
     index = (await sessions.info(session)).index
     answer = await sessions.info(session, f"index={index}&wait=100ms")
@@ -445,10 +451,10 @@ async def test_a_blocking_read_ends_with_its_time(sessions: Sessions) -> None:
 
 
 @pytest.mark.slow
-async def test_a_session_ends_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessions) -> None:
-    """In (TTL, 2 TTL + 1 s]; and the lock-delay runs from then on."""
+async def test_session_expires_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessions) -> None:
+    """The session expires within (TTL, 2 TTL + 1 s], and the lock-delay starts then."""
     timely = refused = False
-    for number in range(3):  # a machine that stalls for so long is no reason to fail
+    for number in range(3):  # retry if the machine stalls
         key = f"a{number}"
         began = time.monotonic()
         session = await sessions.create(TTL="500ms", LockDelay="2s")
@@ -456,7 +462,7 @@ async def test_a_session_ends_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessio
         locked = await kv.put(key, "v", f"acquire={session}")
         if locked.body != b"true":
             assert locked.text == f'invalid session "{session}"'
-            assert time.monotonic() - began > 0.5, "it is over before it could lock anything"
+            assert time.monotonic() - began > 0.5, "the session expired too early"
             continue
         index = int(locked.headers["x-kvnode-index"])
         answer = await kv.get(key, f"index={index}&wait=10s")
@@ -473,12 +479,12 @@ async def test_a_session_ends_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessio
 
 
 async def acquire_after(kv: Kv, key: str, session: str, due: float) -> bool:
-    """Try until the lock is taken, which must not be before ``due``; return whether it was refused first."""
+    """Retry until the lock is acquired, which must not be before ``due``. Return whether a try failed."""
     refused = False
     while True:
         answer = await kv.put(key, "w", f"acquire={session}")
         if (answer.status, answer.body) == (200, b"true"):
-            assert time.monotonic() >= due, "in the lock-delay"
+            assert time.monotonic() >= due, "acquired during the lock-delay"
             return refused
         assert (answer.status, answer.body) == (200, b"false")
         refused = True

@@ -1,4 +1,4 @@
-"""Archives between a real Consul and kvnode, there and back, and Consul's own command line."""
+"""Moves snapshot archives between Consul and kvnode in both directions, also with the Consul CLI."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def theirs(consul: Wire) -> AsyncIterator[Wire]:
 
 
 async def fill(wire: Wire, rng: random.Random) -> None:
-    """Everything that an archive can hold of keys and sessions."""
+    """Create every kind of key and session that an archive can hold."""
     for number in range(120):
         flags = rng.choice((0, 1, 42, 2**64 - 1))
         value = rng.randbytes(rng.choice((0, 1, 10, 40, 300, 70_000)))
@@ -66,7 +66,7 @@ async def fill(wire: Wire, rng: random.Random) -> None:
 
 
 async def content(wire: Wire) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
-    """Keys and sessions, without the indexes."""
+    """Return the keys and sessions without their indexes."""
     keys = (await wire("GET", "/v1/kv/?recurse")).json
     sessions = (await wire("GET", "/v1/session/list")).json
     for item in (*keys, *sessions):
@@ -75,8 +75,8 @@ async def content(wire: Wire) -> tuple[list[dict[str, Any]], list[dict[str, Any]
 
 
 async def locks_are_held(wire: Wire) -> int:
-    """Nobody else gets a lock, and its holder still has it."""
-    # Not a new one: after a restore Consul does not know its own node for a minute.
+    """Check that each lock still belongs to its holder, and that no other session can acquire it."""
+    # Use an existing session, because after a restore Consul does not know its own node for a minute.
     sessions = (await wire("GET", "/v1/session/list")).json
     other = next(session["ID"] for session in sessions if session["Name"] == "spare")
     held = 0
@@ -98,8 +98,8 @@ async def move(source: Wire, target: Wire) -> None:
     assert await content(source) == await content(target)
 
 
-async def test_there_changed_and_back_again(theirs: Wire, ours: Wire) -> None:
-    """Keys, flags, lock indexes and sessions are equal; locks stay held on either side."""
+async def test_keys_and_sessions_survive_a_round_trip(theirs: Wire, ours: Wire) -> None:
+    """Keys, flags, lock indexes and sessions are equal, and locks stay held in both systems."""
     rng = random.Random(8)
     await ours("PUT", "/v1/kv/before", b"goes away")
     await fill(theirs, rng)
@@ -119,8 +119,7 @@ async def test_there_changed_and_back_again(theirs: Wire, ours: Wire) -> None:
     await move(ours, theirs)
 
 
-async def test_registrations_go_there_and_back(theirs: Wire, ours: Wire) -> None:
-    """Those of nodes without an agent."""
+async def test_external_registrations_survive_a_round_trip(theirs: Wire, ours: Wire) -> None:
     looks = {"TCP": "h:1", "Interval": "5s", "DeregisterCriticalServiceAfter": "90s"}
     weights = {"Passing": 3, "Warning": 2}
     body = {
@@ -152,7 +151,7 @@ async def test_registrations_go_there_and_back(theirs: Wire, ours: Wire) -> None
     assert await registered(theirs) == first
 
 
-async def test_prepared_queries_go_there_and_back(theirs: Wire, ours: Wire) -> None:
+async def test_prepared_queries_survive_a_round_trip(theirs: Wire, ours: Wire) -> None:
     service = {"Service": "pg", "Tags": ["!old"], "Near": "_agent", "NodeMeta": {"a": "b"}}
     template = {"Type": "name_prefix_match", "Regexp": "^geo-(.*)$"}
     await theirs("PUT", "/v1/kv/a", b"1")
@@ -178,8 +177,8 @@ async def test_prepared_queries_go_there_and_back(theirs: Wire, ours: Wire) -> N
     assert await queries(theirs) == first
 
 
-async def test_the_index_goes_on_above_both(theirs: Wire, ours: Wire) -> None:
-    """And at kvnode it does not fall on the way either."""
+async def test_index_after_a_restore_exceeds_both_indexes(theirs: Wire, ours: Wire) -> None:
+    """In kvnode, the index also never decreases during the restore."""
     for source, target in ((theirs, ours), (ours, theirs)):
         for _ in range(20):
             await source("PUT", "/v1/kv/busy", os.urandom(4))
@@ -205,8 +204,8 @@ async def run(*words: str) -> tuple[int, str]:
     return process.returncode, out.decode()
 
 
-async def test_consuls_command_line_saves_inspects_and_restores(ours: Wire, tmp_path: Path) -> None:
-    """The restore is sent in chunks, without a length."""
+async def test_consul_cli_saves_inspects_and_restores(ours: Wire, tmp_path: Path) -> None:
+    """The CLI uploads the archive with chunked encoding."""
     find_consul()
     await fill(ours, random.Random(3))
     before = await content(ours)
@@ -230,7 +229,7 @@ async def test_consuls_command_line_saves_inspects_and_restores(ours: Wire, tmp_
     assert await content(ours) == before
 
 
-async def test_both_refuse_the_same_and_in_the_same_words(theirs: Wire, ours: Wire) -> None:
+async def test_invalid_archives_get_the_same_errors(theirs: Wire, ours: Wire) -> None:
     good = (await theirs("GET", PATH)).body
     for body in (b"", b"hello, this is no archive", good[: len(good) // 2], good[:20]):
         told = await theirs("PUT", PATH, body)

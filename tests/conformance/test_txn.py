@@ -1,4 +1,4 @@
-"""Transactions."""
+"""Tests of ``/v1/txn``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HEX = "failed session lookup: index error: Invalid UUID: encoding/hex: invalid b
 
 
 class Txn:
-    """Transactions on keys below a prefix of the test's own."""
+    """Runs transactions on keys under the test's own prefix."""
 
     def __init__(self, kv: Kv) -> None:
         self.kv = kv
@@ -57,11 +57,11 @@ def txn(kv: Kv) -> Txn:
     return Txn(kv)
 
 
-# --- what succeeds
+# --- successful transactions
 
 
-async def test_a_writing_transaction(txn: Txn) -> None:
-    """The body to the byte; writes carry none of the query headers."""
+async def test_write_transaction_has_consuls_exact_response(txn: Txn) -> None:
+    """A write has none of the query headers."""
     answer = await txn(txn.op("set", "a", "1", Flags=7))
     index = int(answer.headers["x-kvnode-index"])
     assert (answer.status, answer.headers["content-type"]) == (200, "application/json")
@@ -96,7 +96,7 @@ async def test_operations_see_each_other_and_share_an_index(txn: Txn) -> None:
     assert (await txn.kv.get("a")).status == 404
 
 
-async def test_locks(txn: Txn, sessions: Sessions) -> None:
+async def test_lock_and_unlock_verbs_change_the_holder(txn: Txn, sessions: Sessions) -> None:
     session = await sessions.create()
     locked, checked = await txn.ok(
         txn.op("lock", "a", "1", Session=session.upper(), Flags=3),
@@ -141,7 +141,7 @@ async def test_an_identical_set_keeps_its_index(txn: Txn) -> None:
     assert second == first
 
 
-# --- what fails
+# --- failures
 
 
 @pytest.mark.parametrize(
@@ -190,20 +190,20 @@ async def test_an_identical_set_keeps_its_index(txn: Txn) -> None:
     ids=lambda value: str(value)[:40],
 )
 @pytest.mark.parametrize("writes", [True, False])
-async def test_every_failure_and_its_words(
+async def test_each_failure_has_consuls_message(
     txn: Txn, verb: str, key: str, members: dict[str, Any], what: str, writes: bool
 ) -> None:
-    """The rest of the transaction is taken back."""
+    """The other operations are rolled back."""
     await txn.kv.put("a", "1")
     index = (await txn.kv.entry("a"))["ModifyIndex"]
     other = txn.op("set", "b", "2") if writes else txn.op("get", "a")
-    # A key is quoted with the test's prefix in front of it.
+    # The key in the message includes the test's prefix.
     assert await txn.failed(other, txn.op(verb, key, **members), other) == [(1, what)]
     assert (await txn.kv.get("b")).status == 404
     assert (await txn.kv.entry("a"))["ModifyIndex"] == index
 
 
-async def test_an_index_that_is_another_is_told(txn: Txn) -> None:
+async def test_index_mismatch_is_reported(txn: Txn) -> None:
     await txn.kv.put("a", "1")
     index = (await txn.kv.entry("a"))["ModifyIndex"]
     (failure,) = await txn.failed(txn.op("check-index", "a", Index=1))
@@ -213,7 +213,7 @@ async def test_an_index_that_is_another_is_told(txn: Txn) -> None:
     )
 
 
-async def test_locks_that_are_held_or_delayed(txn: Txn, sessions: Sessions) -> None:
+async def test_held_or_delayed_lock_fails(txn: Txn, sessions: Sessions) -> None:
     holder, other = await sessions.create(), await sessions.create()
     await txn.ok(txn.op("lock", "a", "1", Session=holder))
     lock = txn.op("lock", "a", "2", Session=other)
@@ -227,11 +227,12 @@ async def test_locks_that_are_held_or_delayed(txn: Txn, sessions: Sessions) -> N
     )
     await sessions.destroy(holder)
     delayed = (1, 'failed to lock key "a" due to lock delay')
-    assert await txn.failed(txn.op("get", "none"), lock) == [delayed], "looked at before all else"
+    assert await txn.failed(txn.op("get", "none"), lock) == [delayed], (
+        "the lock-delay is checked first"
+    )
 
 
-async def test_all_failures_are_told(txn: Txn) -> None:
-    """Not only the first."""
+async def test_all_failures_are_reported(txn: Txn) -> None:
     await txn.kv.put("a", "1")
     assert await txn.failed(
         txn.op("get", "none"),
@@ -247,8 +248,8 @@ async def test_all_failures_are_told(txn: Txn) -> None:
     assert (await txn.kv.get("b")).status == 404
 
 
-async def test_missing_keys_are_told_alone(txn: Txn) -> None:
-    """Looked at before anything else."""
+async def test_empty_keys_are_reported_without_other_failures(txn: Txn) -> None:
+    """Empty keys are checked before anything else."""
     failures = await txn.failed(
         txn.op("get", "none"), txn.op("set"), {"KV": {}}, txn.op("get-tree"), txn.op("nope")
     )
@@ -256,14 +257,14 @@ async def test_missing_keys_are_told_alone(txn: Txn) -> None:
 
 
 async def test_the_whole_tree_may_be_deleted(wire: Wire, fake: FakeReplica) -> None:
-    """Delete-tree is the one that needs no key."""
+    """``delete-tree`` is the only verb that needs no key."""
     await wire("PUT", "/v1/kv/a", "1")
     answer = await wire("PUT", "/v1/txn", '[{"KV":{"Verb":"delete-tree","Key":""}}]')
     assert (answer.status, fake.store.count()) == (200, 0)
 
 
-async def test_nodes_services_and_checks_are_registered_beside_keys(txn: Txn) -> None:
-    """More in ``test_registry_against_consul``."""
+async def test_catalog_operations_combine_with_key_operations(txn: Txn) -> None:
+    """``test_catalog_against_consul`` covers more cases."""
     node, name = {"Node": "txn-1", "Address": "10.0.0.1"}, {"Node": "txn-1"}
     service, check = {"Service": "web", "Port": 80}, {"CheckID": "c", "ServiceID": "web"}
     answer = await txn(
@@ -303,7 +304,7 @@ async def test_nodes_services_and_checks_are_registered_beside_keys(txn: Txn) ->
 
 
 @pytest.mark.parametrize("query", ["", "?consistent", "?stale"])
-async def test_a_reading_transaction(txn: Txn, query: str) -> None:
+async def test_read_only_transaction_has_query_metadata(txn: Txn, query: str) -> None:
     await txn.kv.put("a", "1")
     answer = await txn(txn.op("get", "a"), query=query)
     while answer.status == 409 and query == "?stale":
@@ -320,7 +321,7 @@ async def test_a_reading_transaction(txn: Txn, query: str) -> None:
     assert "x-consul-index" not in answer.headers
 
 
-async def test_a_failed_reading_transaction_ends_alike(txn: Txn) -> None:
+async def test_failed_read_only_transaction_has_query_metadata(txn: Txn) -> None:
     answer = await txn(txn.op("get", "none"))
     assert answer.status == 409
     assert answer.text == (
@@ -333,13 +334,13 @@ async def test_a_failed_reading_transaction_ends_alike(txn: Txn) -> None:
 
 
 @pytest.mark.parametrize("body", ["[]", "null", "[{}]", '[{"KV":null}]', "[null]", '[{"X":{}}]'])
-async def test_an_empty_transaction_reads(wire: Wire, body: str) -> None:
+async def test_empty_transaction_is_a_read(wire: Wire, body: str) -> None:
     answer = await wire("PUT", "/v1/txn", body)
     assert answer.status == 200
     assert answer.text == '{"Results":[],"Errors":null,' + TAIL
 
 
-async def test_a_read_is_not_logged(txn: Txn, fake: FakeReplica) -> None:
+async def test_read_only_transaction_is_not_proposed(txn: Txn, fake: FakeReplica) -> None:
     await txn.kv.put("a", "1")
     before = len(fake.commands)
     await txn.ok(txn.op("get", "a"), txn.op("check-not-exists", "b"))
@@ -355,19 +356,19 @@ async def test_a_read_is_not_logged(txn: Txn, fake: FakeReplica) -> None:
         ("index=abc", 400, "Invalid index"),
     ],
 )
-async def test_bad_options(txn: Txn, query: str, status: int, text: str) -> None:
+async def test_invalid_options_are_rejected(txn: Txn, query: str, status: int, text: str) -> None:
     answer = await txn(txn.op("get-tree", "a"), query=f"?{query}")
     assert (answer.status, answer.text) == (status, text)
     written = await txn(txn.op("set", "a"), query=f"?{query}")
-    assert written.status == (500 if status == 500 else 200), "a write has no use for it"
+    assert written.status == (500 if status == 500 else 200), "a write ignores read options"
 
 
-async def test_pretty(txn: Txn) -> None:
+async def test_pretty_indents_the_response(txn: Txn) -> None:
     answer = await txn(txn.op("delete", "a"), query="?pretty")
     assert answer.text == '{\n    "Results": [],\n    "Errors": null\n}\n'
 
 
-# --- what cannot be read, and what is too much
+# --- malformed and oversized requests
 
 
 @pytest.mark.parametrize(
@@ -416,21 +417,21 @@ async def test_pretty(txn: Txn) -> None:
     ],
     ids=lambda value: value[:40],
 )
-async def test_bodies_that_cannot_be_read(wire: Wire, body: str, reason: str) -> None:
+async def test_malformed_bodies_are_rejected(wire: Wire, body: str, reason: str) -> None:
     answer = await wire("PUT", "/v1/txn", body)
     assert answer.status == 400
     assert answer.text.startswith(f"Failed to parse body: {reason}")
 
 
-async def test_members_that_mean_nothing_are_ignored(txn: Txn) -> None:
-    """As they were in version 0.1.0, for the programs that send them."""
+async def test_irrelevant_fields_are_ignored(txn: Txn) -> None:
+    """Version 0.1.0 ignored them too, and existing clients send them."""
     answer = await txn({"X": 1} | txn.op("set", "a", "1", Extra=1))
     assert answer.status == 200
     assert (await txn.kv.entry("a"))["Value"] == "MQ=="
 
 
-async def test_a_body_as_an_editor_saved_it(txn: Txn) -> None:
-    """Windows' write a byte-order mark, or UTF-16; in another code page two keys could become one."""
+async def test_bom_and_utf16_are_accepted_but_other_encodings_are_not(txn: Txn) -> None:
+    """Windows editors write a byte-order mark or UTF-16. Guessing a code page could merge two keys."""
     body = json.dumps([txn.op("set", "ä", Value="MQ==")], ensure_ascii=False)
     for encoding in ("utf-8-sig", "utf-16"):
         assert (await txn.kv.wire("PUT", "/v1/txn", body.encode(encoding))).status == 200
@@ -443,8 +444,8 @@ async def test_a_body_as_an_editor_saved_it(txn: Txn) -> None:
     )
 
 
-async def test_member_names_match_in_any_case(txn: Txn) -> None:
-    """Base64 may hold line ends, and something may follow the document."""
+async def test_field_names_are_case_insensitive(txn: Txn) -> None:
+    """Also, base64 may contain newlines, and data after the JSON document is ignored."""
     members = {
         "verb": "set",
         "KEY": f"{txn.prefix}a",
@@ -459,8 +460,8 @@ async def test_member_names_match_in_any_case(txn: Txn) -> None:
     assert (entry["Value"], entry["Flags"]) == ("MQ==", 2**64 - 1)
 
 
-async def test_too_many_operations(txn: Txn) -> None:
-    """Vault probes for 128."""
+async def test_more_than_128_operations_are_rejected(txn: Txn) -> None:
+    """Vault relies on a limit of 128."""
     assert (await txn(*[txn.op("get-or-empty", "a")] * 128)).status == 200
     answer = await txn(*[txn.op("get-or-empty", "a")] * 129)
     assert (answer.status, answer.text) == (
@@ -470,7 +471,7 @@ async def test_too_many_operations(txn: Txn) -> None:
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-async def test_a_body_that_is_too_large(wire: Wire, txn: Txn, chunked: bool) -> None:
+async def test_oversized_body_is_rejected(wire: Wire, txn: Txn, chunked: bool) -> None:
     body = json.dumps([txn.op("set", "a", "x" * 500_000)]).encode()
     length = len(body)
     if chunked:
@@ -487,7 +488,7 @@ async def test_a_body_that_is_too_large(wire: Wire, txn: Txn, chunked: bool) -> 
 
 
 @pytest.mark.parametrize("verb", ["set", "get", "delete-tree"])
-async def test_a_key_that_begins_with_a_slash(wire: Wire, verb: str) -> None:
+async def test_key_with_a_leading_slash_is_rejected(wire: Wire, verb: str) -> None:
     answer = await wire("PUT", "/v1/txn", json.dumps([{"KV": {"Verb": verb, "Key": "/a"}}]))
     assert answer.status == 400
     assert answer.text.startswith(
@@ -495,21 +496,20 @@ async def test_a_key_that_begins_with_a_slash(wire: Wire, verb: str) -> None:
     )
 
 
-async def test_odd_keys_are_keys(txn: Txn) -> None:
-    """Everything else is accepted."""
+async def test_unusual_keys_are_accepted(txn: Txn) -> None:
     keys = ["ç", "a b", "a:b", "..", "a//b", "", "\u2028", "\U0001f600", "a\nb"]
     await txn.ok(*[txn.op("set", "/" + key, key) for key in keys])
     results = await txn.ok(*[txn.op("get", "/" + key) for key in keys])
     assert [base64.b64decode(r["Value"] or "").decode() for r in results] == keys
 
 
-async def test_a_key_that_is_too_long(txn: Txn) -> None:
+async def test_overlong_key_is_rejected(txn: Txn) -> None:
     answer = await txn(txn.op("set", "x" * 5000))
     assert answer.status == 400
     assert answer.text.startswith("Key is too long (")
 
 
-async def test_other_methods(wire: Wire) -> None:
+async def test_other_methods_are_405(wire: Wire) -> None:
     answer = await wire("POST", "/v1/txn", "[]")
     assert (answer.status, answer.headers["allow"]) == (405, "OPTIONS,PUT")
 
@@ -517,8 +517,7 @@ async def test_other_methods(wire: Wire) -> None:
 # --- no leader, unknown outcomes
 
 
-async def test_without_a_leader(txn: Txn, fake: FakeReplica) -> None:
-    """A stale one is answered locally."""
+async def test_only_a_stale_read_works_without_a_leader(txn: Txn, fake: FakeReplica) -> None:
     fake.write_error = fake.read_error = NoLeader()
     for op in (txn.op("set", "a"), txn.op("get-or-empty", "a"), txn.op("nope", "a")):
         answer = await txn(op)
@@ -528,8 +527,8 @@ async def test_without_a_leader(txn: Txn, fake: FakeReplica) -> None:
     assert stale.status == 200
 
 
-async def test_an_unknown_outcome_says_so(txn: Txn, fake: FakeReplica) -> None:
-    """RC-58."""
+async def test_unknown_outcome_is_reported(txn: Txn, fake: FakeReplica) -> None:
+    """See RC-58."""
     fake.write_error = LeadershipLost()
     answer = await txn(txn.op("set", "a"))
     assert answer.status == 500

@@ -1,4 +1,6 @@
-"""A client that sends exactly what a test says: no normalised paths, no clever headers."""
+"""A raw HTTP client that sends exactly what a test specifies, without normalizing paths or adding
+headers.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +15,14 @@ from urllib.parse import quote
 
 @dataclass(frozen=True)
 class Answer:
-    """One response, as it came over the wire."""
+    """A response as it was received."""
 
     status: int
     headers: dict[str, str]
-    """Names in lower case."""
+    """The header names are in lower case."""
     body: bytes
     names: tuple[str, ...] = ()
-    """Header names as written."""
+    """The header names with their original capitalization."""
 
     @property
     def text(self) -> str:
@@ -36,7 +38,7 @@ class Answer:
 
 
 async def read_answer(reader: asyncio.StreamReader, *, head_only: bool = False) -> Answer:
-    """Read one response; skips 100 Continue."""
+    """Read one response, skipping any 100 Continue."""
     while True:
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
         status_line, *lines = head[:-4].split("\r\n")
@@ -59,21 +61,21 @@ async def read_answer(reader: asyncio.StreamReader, *, head_only: bool = False) 
 
 
 class Wire:
-    """Requests to one node, over one kept connection that is made again when it was closed."""
+    """Sends requests to one node over a keep-alive connection, and reconnects if it was closed."""
 
     def __init__(self, host: str, port: int) -> None:
         self.host = host
         self.port = port
         self.dns_port = 0
-        """Of a real Consul."""
+        """The DNS port, if the target is a real Consul."""
         self.replica: Any = None
-        """Of a server in this process."""
+        """The fake replica, if the target is an in-process server."""
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
         self._writers: list[asyncio.StreamWriter] = []
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Open a raw connection; ``close`` closes it at the latest."""
+        """Open a raw connection, which ``close`` also closes."""
         streams = await asyncio.open_connection(self.host, self.port)
         self._writers.append(streams[1])
         return streams
@@ -112,7 +114,7 @@ class Wire:
 
 
 class Kv:
-    """The KV route below a prefix of the test's own, so that tests can share a cluster."""
+    """Sends KV requests under the test's own prefix, so that tests can share a cluster."""
 
     def __init__(self, wire: Wire) -> None:
         self.wire = wire
@@ -138,7 +140,7 @@ class Kv:
 
 
 class Sessions:
-    """The session routes; what a test has made is destroyed after it."""
+    """Sends session requests, and destroys the test's sessions afterwards."""
 
     def __init__(self, wire: Wire) -> None:
         self.wire = wire

@@ -1,4 +1,4 @@
-"""A node's HTTP port in this process, with settings that a test chooses."""
+"""Fixtures that run a node's HTTP server in this process, with settings chosen by the test."""
 
 from __future__ import annotations
 
@@ -33,21 +33,21 @@ Start = Callable[..., Awaitable[Node]]
 
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who closed its side is given up after a moment: for tests that wait until it is forgotten."""
+    """Shorten the linger time after a half-close, for tests that wait until the connection is released."""
     for shell in ("fast_path", "aiohttp_server"):
         monkeypatch.setattr(f"kvnode.http.server.{shell}.LINGER_S", 0.1)
 
 
 @pytest.fixture(params=["alone", "in-batches"])
 def company(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once as with one client, and once as with many, whose requests and answers wait for each other."""
+    """Run a test twice: without I/O batching, and with the batching that many concurrent clients cause."""
     if request.param == "in-batches":
         monkeypatch.setattr("kvnode.http.server.io_batching._FEW", -1)
 
 
 @pytest.fixture
 async def start() -> AsyncIterator[Start]:
-    """Start nodes; ``settings`` and ``context`` members by name."""
+    """Return a function that starts a node. It takes ``HttpContext`` fields and settings by name."""
     nodes: list[Node] = []
 
     async def make(context: dict[str, Any] | None = None, **settings: Any) -> Node:

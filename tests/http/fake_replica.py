@@ -1,4 +1,4 @@
-"""A replica of one, without Raft: commands are applied to a real store in the next loop turn."""
+"""A single-node replica without Raft, which applies commands to a real store in the next loop iteration."""
 
 from __future__ import annotations
 
@@ -58,11 +58,11 @@ REGISTERED = Register(
         ),
     ),
 )
-"""What a leader registers."""
+"""The catalog entry that a leader registers for a member."""
 
 
 class FakeReplica:
-    """Keeps the facade's contract; failures are set by the test."""
+    """Implements ``ReplicaFacade``. Tests inject failures through its attributes."""
 
     def __init__(self) -> None:
         self.store = Store(MemoryEngine())
@@ -105,7 +105,7 @@ class FakeReplica:
         self.commands: list[Command] = []
         self.reads: list[Consistency] = []
         self.held: list[Callable[[], None]] | None = None
-        """A list: completions gather here instead of being called."""
+        """If this is a list, callbacks are collected in it instead of being called."""
         self.removed: list[NodeId] = []
         self.transferred: list[NodeId | None] = []
         self.admin_error: KvnodeError | None = None
@@ -148,12 +148,12 @@ class FakeReplica:
             asyncio.get_running_loop().call_soon(call)
 
     def release(self) -> None:
-        """Call every held completion, and hold no more."""
+        """Call all held callbacks and stop holding them."""
         held, self.held = self.held or [], None
         for call in held:
             call()
 
-    # What the driver does for sessions, in one place: clocks, lock-delays, watchers.
+    # A minimal version of the replica's session handling: timers, lock-delays and watchers.
 
     def _on_session(self, index: int, session_id: str, session: Session | None) -> None:
         self.session_watches.changed(index, session_id.encode(), False)

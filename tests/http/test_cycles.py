@@ -1,7 +1,8 @@
-"""What a request leaves is freed at once: no reference cycle keeps it.
+"""Requests create no reference cycles, so their objects are freed immediately.
 
-A node seldom scans all its objects, so whatever has lived for a while stays for long. In compiled modules
-each ``def`` inside a function is such a cycle; ``test_compiled.py`` runs this on them.
+A node rarely runs a full garbage collection, so a cycle that survives for a while stays in memory for a
+long time. In compiled modules, every nested ``def`` creates a cycle; ``test_compiled.py`` runs these
+tests on them.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ async def node(start: Start, request: pytest.FixtureRequest) -> Node:
     return await start(**request.param)
 
 
-async def test_reads_writes_and_refusals_leave_none(node: Node) -> None:
+async def test_reads_writes_and_errors_create_no_cycles(node: Node) -> None:
     paths = [*LISTS, "/v1/kv/none", "/v1/health/service/s", "/v1/event/list", "/nothing"]
     paths += ["/v1/agent/services", "/v1/agent/service/s"]
     asked = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
@@ -75,7 +76,7 @@ async def test_reads_writes_and_refusals_leave_none(node: Node) -> None:
 @pytest.mark.parametrize("path", LISTS)
 @pytest.mark.parametrize("is_patient", [True, False])
 @pytest.mark.usefixtures("hurried")
-async def test_blocking_queries_leave_none(node: Node, path: str, is_patient: bool) -> None:
+async def test_blocking_queries_create_no_cycles(node: Node, path: str, is_patient: bool) -> None:
     wait = "1ms" if is_patient else "1m"
     target = f"{path}{'&' if '?' in path else '?'}index=1000&wait={wait}"
     with no_cycles():
@@ -87,7 +88,7 @@ async def test_blocking_queries_leave_none(node: Node, path: str, is_patient: bo
 
 
 @pytest.mark.usefixtures("hurried")
-async def test_a_feed_leaves_none(node: Node) -> None:
+async def test_change_feed_creates_no_cycles(node: Node) -> None:
     with no_cycles():
         reader, writer = await node.connect()
         writer.write(request("GET", "/v1/watch/", extra=SHOWN))

@@ -1,4 +1,4 @@
-"""Members that Consul documents: each is done, or may be ignored, or is refused by its name."""
+"""Every field that Consul documents is implemented, safely ignored, or rejected by name."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ DOCUMENTED: dict[str, tuple[Rules, str]] = {
 
 
 @pytest.mark.parametrize("body", DOCUMENTED)
-def test_each_documented_member_is_in_one_list(body: str) -> None:
+def test_each_documented_field_is_in_exactly_one_list(body: str) -> None:
     rules, documented = DOCUMENTED[body]
     lists: tuple[Any, ...] = (rules.done, rules.ignored, rules.refused)
     for name in documented.split():
@@ -99,15 +99,15 @@ LOOK = {"HTTP": "http://127.0.0.1/", "Interval": "10s"}
         (catalog, {"NodeMetas": {"a": "b"}}, "NodeMetas"),
     ],
 )
-def test_what_would_mean_something_else_is_refused_by_name(
+def test_unsupported_field_is_rejected_by_name(
     make: Callable[..., Register], given: dict[str, Any], named: str
 ) -> None:
     with pytest.raises(Refusal, match=named):
         make(**given)
 
 
-def test_what_says_nothing_is_no_reason_to_refuse() -> None:
-    """Clients send all members of their types, and what they have read."""
+def test_unsupported_fields_with_empty_values_are_accepted() -> None:
+    """Clients send every field of their types, including values that they have read."""
     read = {
         "Kind": "", "Proxy": {"MeshGateway": {}, "Expose": {}}, "Connect": {}, "Namespace": "default",
         "SocketPath": "", "Ports": None, "CreateIndex": 7, "ModifyIndex": 9,
@@ -119,14 +119,14 @@ def test_what_says_nothing_is_no_reason_to_refuse() -> None:
     assert check(**LOOK, **nothing).checks[0].type == "http"
 
 
-def test_thresholds_say_nothing_to_a_check_that_is_reported() -> None:
-    """In Consul they count what the agent itself finds; a report is taken as it is."""
+def test_thresholds_are_ignored_for_a_ttl_check() -> None:
+    """In Consul, thresholds apply only to checks that the agent runs itself."""
     [found] = check(TTL="10s", FailuresBeforeCritical=3).checks
     assert found.definition == CheckDefinition(ttl_ns=10**10)
 
 
-def test_a_definition_holds_what_says_something() -> None:
-    """Members of version 0.1.0 know no thresholds: one look is no reason to refuse theirs."""
+def test_only_effective_thresholds_raise_the_feature_level() -> None:
+    """Version 0.1.0 has no thresholds, so a threshold of 1 must not require a newer version."""
     given = {"disable_redirects": True, "tls_server_name": "h", "FailuresBeforeCritical": 3}
     definition = (
         check(**LOOK, **given, SuccessBeforePassing=2, FailuresBeforeWarning=1).checks[0].definition
@@ -145,12 +145,12 @@ def test_a_definition_holds_what_says_something() -> None:
         ({"FailuresBeforeCritical": "3"}, "cannot unmarshal string"),
     ],
 )
-def test_numbers_that_make_no_sense(given: dict[str, Any], reason: str) -> None:
+def test_invalid_numbers_are_rejected(given: dict[str, Any], reason: str) -> None:
     with pytest.raises(Refusal, match=reason):
         check(TTL="10s", **given)
 
 
 @pytest.mark.parametrize("given", [{"Extra": 1}, {"Locality": {"Region": "r"}}])
-def test_what_changes_nothing_is_ignored(given: dict[str, Any]) -> None:
-    """As in version 0.1.0, for the programs that send it."""
+def test_fields_without_effect_are_ignored(given: dict[str, Any]) -> None:
+    """Version 0.1.0 ignored them too, and existing clients send them."""
     assert service(**given) == service()

@@ -1,4 +1,4 @@
-"""From the request line to a clean path."""
+"""Tests of path decoding and normalization."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def test_unquote_undoes_quote(raw: bytes) -> None:
 
 
 @given(st.text(alphabet="ab%/29zZ", max_size=20))
-def test_unquote_agrees_with_the_standard_library_or_refuses(text: str) -> None:
+def test_unquote_matches_the_standard_library_or_rejects(text: str) -> None:
     decoded = unquote(text.encode())
     if decoded is not None:
         assert decoded == unquote_to_bytes(text)
 
 
 @given(segments)
-def test_a_clean_path_is_clean(parts: list[bytes]) -> None:
+def test_clean_path_is_normalized_and_idempotent(parts: list[bytes]) -> None:
     cleaned = clean_path(b"/" + b"/".join(parts))
     assert clean_path(cleaned) == cleaned
     assert not {b"", b".", b".."} & set(cleaned.strip(b"/").split(b"/")[:-1])
@@ -56,7 +56,7 @@ def test_no_control_or_format_character_gets_through(raw: bytes) -> None:
 
 
 @pytest.mark.parametrize("query", [b"a=\r\nX: y", b"\xff\x00", b'"<>'])
-def test_a_redirect_cannot_be_split_by_its_query(query: bytes) -> None:
+def test_query_cannot_inject_headers_into_a_redirect(query: bytes) -> None:
     answer = redirect("PUT", b"/a", query)
     assert len(header_pairs(answer.head)) == 1
     assert answer.head.isascii()

@@ -1,4 +1,4 @@
-"""What Go's standard library accepts and says."""
+"""Durations, numbers and query strings are parsed as in Go's standard library, with its error messages."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_durations(text: str, expected: int) -> None:
         ("1s-1s", 'time: unknown unit "s-" in duration "1s-1s"'),
     ],
 )
-def test_bad_durations_have_gos_text(text: str, message: str) -> None:
+def test_invalid_durations_have_gos_error_message(text: str, message: str) -> None:
     with pytest.raises(ValueError, match="time: ") as caught:
         parse_duration_ns(text)
     assert str(caught.value) == message
@@ -64,7 +64,7 @@ def test_every_uint64_is_read_back(number: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", " 1", "1 ", "+1", "-0", "1_000", "٣", "1e3", "0b1"])
-def test_what_is_no_number_is_a_syntax_error(text: str) -> None:
+def test_non_numeric_string_is_a_syntax_error(text: str) -> None:
     with pytest.raises(ValueError, match="invalid syntax"):
         parse_uint(text)
 
@@ -74,7 +74,7 @@ def test_a_number_above_64_bits_is_out_of_range() -> None:
         parse_uint(str(UINT64_MAX + 1))
 
 
-def test_quote_escapes_what_would_break_a_line() -> None:
+def test_quote_escapes_quotes_and_control_characters() -> None:
     assert quote('a"b\\c\n\x00') == '"a\\"b\\\\c\\n\\x00"'
 
 
@@ -102,5 +102,5 @@ def test_queries_are_encoded_again_with_sorted_names() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_a_query(raw: bytes) -> None:
+def test_arbitrary_bytes_parse_as_a_query(raw: bytes) -> None:
     encode_query(parse_query(raw))

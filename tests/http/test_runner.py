@@ -1,4 +1,4 @@
-"""The answer to a write may be made in later turns."""
+"""The response to a write can be built over several event-loop iterations."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.http.fake_replica import FakeReplica
 
 
 async def write(end: Callable[[], Response]) -> tuple[list[Response], list[int]]:
-    """Answer a write in five steps; return what was sent, and the turn of each step."""
+    """Build a write's response in five steps. Return the responses and the iteration of each step."""
     settings = HttpSettings(node_name="n", list_turn_s=0.0)
     runner = Runner(FakeReplica(), None, None, settings)  # type: ignore[arg-type]
     sent: list[Response] = []
@@ -37,14 +37,14 @@ async def write(end: Callable[[], Response]) -> tuple[list[Response], list[int]]
     return sent, turns
 
 
-async def test_a_long_answer_is_made_in_turns_and_sent_once() -> None:
+async def test_large_response_is_built_in_steps_and_sent_once() -> None:
     response = Response(200)
     sent, turns = await write(lambda: response)
     assert sent == [response]
     assert turns == [0, 0, 1, 2, 3]
 
 
-async def test_a_long_answer_that_fails_is_an_error() -> None:
+async def test_exception_in_a_step_becomes_an_error_response() -> None:
     def fail() -> Response:
         raise Refusal(500, "it cannot be told")
 

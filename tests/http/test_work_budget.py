@@ -75,7 +75,7 @@ EXAMPLES: dict[str, Any] = {
 }
 """A valid body for each path, without the path's parameter."""
 _NEVER_SUCCEED = ("/v1/acl/login", "/v1/acl/bootstrap")
-"""The example of the first has no signed JWT, and the node has a management token already."""
+"""These examples always fail: the login has no signed JWT, and the node is already bootstrapped."""
 
 EXTREME_VALUES = (
     r'"\ud800"', r'{"\udc00":"v"}', str(10**400), "1e400", str(10**20), "[" * 900 + "]" * 900,

@@ -1,4 +1,4 @@
-"""``/v1/agent`` and what is answered for the parts of Consul that are not here."""
+"""Tests of ``/v1/agent`` and of the stubs for unsupported Consul features."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from kvnode.http.routes import host
 from tests.http.conftest import Node, Start
 
 
-async def test_self_has_what_clients_read(node: Node) -> None:
-    """``consul info`` prints Stats; every value there is text."""
+async def test_self_has_the_fields_that_clients_read(node: Node) -> None:
+    """``consul info`` prints Stats, whose values are all strings."""
     document = (await node.wire("GET", "/v1/agent/self")).json
     assert list(document) == [
         "Config", "DebugConfig", "Coord", "Member", "Stats", "Meta", "xDS",
@@ -34,14 +34,14 @@ async def test_self_has_what_clients_read(node: Node) -> None:
     assert (stats["serf_lan"]["members"], stats["serf_lan"]["failed"]) == ("2", "1")
 
 
-async def test_self_of_a_node_that_is_no_member_yet(node: Node) -> None:
+async def test_self_works_before_the_node_has_joined(node: Node) -> None:
     node.replica.state = node.replica.state._replace(members=())
     member = (await node.wire("GET", "/v1/agent/self")).json["Member"]
     assert (member["Name"], member["Status"], member["Addr"]) == ("kvnode-0", 0, "")
     assert member["Tags"]["role"] == "consul"
 
 
-async def test_members(node: Node) -> None:
+async def test_members_are_listed_with_address_and_status(node: Node) -> None:
     found = (await node.wire("GET", "/v1/agent/members?segment=_all")).json
     assert [(m["Name"], m["Addr"], m["Port"], m["Status"]) for m in found] == [
         ("kvnode-0", "10.0.0.1", 8300, 1),
@@ -67,7 +67,7 @@ async def test_version_and_host(node: Node) -> None:
     assert len(facts["CPU"]) >= 1
 
 
-def test_a_machine_that_shows_nothing_is_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_host_section_is_reported_under_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     def nothing() -> dict[str, object]:
         raise OSError("not here")
 
@@ -78,7 +78,7 @@ def test_a_machine_that_shows_nothing_is_no_error(monkeypatch: pytest.MonkeyPatc
     assert facts["Host"] is not None
 
 
-async def test_metrics_in_both_forms(node: Node) -> None:
+async def test_metrics_are_served_as_json_and_prometheus_text(node: Node) -> None:
     await node.wire("GET", "/v1/agent/version")
     document = (await node.wire("GET", "/v1/agent/metrics")).json
     assert list(document) == ["Timestamp", "Gauges", "Points", "Counters", "Samples"]
@@ -95,7 +95,7 @@ async def test_metrics_in_both_forms(node: Node) -> None:
 
 
 @pytest.mark.usefixtures("hurried")
-async def test_the_log_is_shown_line_by_line_until_the_client_goes(start: Start) -> None:
+async def test_monitor_streams_log_lines_until_the_client_disconnects(start: Start) -> None:
     asked: list[tuple[str, bool]] = []
     lines: asyncio.Queue[bytes] = asyncio.Queue()
     closed = asyncio.Event()
@@ -122,13 +122,14 @@ async def test_the_log_is_shown_line_by_line_until_the_client_goes(start: Start)
     assert asked == [("warn", True)]
 
 
-async def test_a_level_that_does_not_exist(node: Node) -> None:
+async def test_unknown_log_level_is_rejected(node: Node) -> None:
     answer = await node.wire("GET", "/v1/agent/monitor?loglevel=foo")
     assert (answer.status, answer.text) == (400, "Unknown log level: foo")
-    assert (await node.wire("GET", "/v1/agent/monitor")).status == 500  # nothing to follow here
+    # this node has no log stream
+    assert (await node.wire("GET", "/v1/agent/monitor")).status == 500
 
 
-# -- what is not here
+# -- unsupported features
 
 
 @pytest.mark.parametrize(
@@ -141,16 +142,18 @@ async def test_a_level_that_does_not_exist(node: Node) -> None:
         ("PUT", "/v1/agent/token/default"),
     ],
 )
-async def test_access_rules_are_off(node: Node, method: str, path: str) -> None:
+async def test_acl_routes_return_401_when_acls_are_disabled(
+    node: Node, method: str, path: str
+) -> None:
     answer = await node.wire(method, path)
     assert (answer.status, answer.text) == (401, "ACL support disabled")
 
 
-async def test_an_unknown_part_of_them_is_404(node: Node) -> None:
+async def test_unknown_acl_route_is_404(node: Node) -> None:
     assert (await node.wire("GET", "/v1/acl/none")).status == 404
 
 
-async def test_nobody_has_coordinates(node: Node) -> None:
+async def test_coordinate_routes_are_empty(node: Node) -> None:
     assert (await node.wire("GET", "/v1/coordinate/datacenters")).body == b"[]"
     nodes = await node.wire("GET", "/v1/coordinate/nodes")
     assert (nodes.body, nodes.index) == (b"[]", 1)

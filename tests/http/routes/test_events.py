@@ -1,4 +1,4 @@
-"""``/v1/event``."""
+"""Tests of the user event routes, ``/v1/event``."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def names(node: Node, query: str = "") -> list[str]:
     return [event["Name"] for event in (await node.wire("GET", LIST + query)).json]
 
 
-async def test_what_is_fired_is_listed(node: Node) -> None:
+async def test_fired_event_is_listed(node: Node) -> None:
     fired = await fire(node, "deploy", b"\xffhello")
     assert list(fired) == [
         "ID", "Name", "Payload", "NodeFilter", "ServiceFilter", "TagFilter", "Version", "LTime",
@@ -51,7 +51,7 @@ async def test_an_empty_payload_is_null(node: Node) -> None:
     assert (await fire(node, "deploy"))["Payload"] is None
 
 
-async def test_a_list_can_be_of_one_name(node: Node) -> None:
+async def test_list_is_filtered_by_name(node: Node) -> None:
     for name in ("a", "b", "a"):
         await fire(node, name)
     assert await names(node) == ["a", "b", "a"]
@@ -59,8 +59,8 @@ async def test_a_list_can_be_of_one_name(node: Node) -> None:
     assert await names(node, "?name=none") == []
 
 
-async def test_the_index_is_made_of_the_last_id_as_consul_makes_it(node: Node) -> None:
-    """Its watchers look for the event that they saw last by this number."""
+async def test_index_is_derived_from_the_last_event_id(node: Node) -> None:
+    """Consul's watchers use this number to find the last event that they saw."""
     empty = await node.wire("GET", LIST)
     assert (empty.status, empty.body, empty.index) == (200, b"[]", 1)
     digits = (await fire(node, "deploy"))["ID"].replace("-", "")
@@ -83,7 +83,7 @@ async def test_the_index_is_made_of_the_last_id_as_consul_makes_it(node: Node) -
         ("?node=kvnode&service=consul", True),
     ],
 )
-async def test_an_event_is_listed_by_the_nodes_that_its_filters_fit(
+async def test_event_is_listed_only_on_nodes_that_match_its_filters(
     node: Node, query: str, listed: bool
 ) -> None:
     for service, tags in (("consul", ()), ("web", ("v2", "blue"))):
@@ -118,14 +118,14 @@ async def test_filters_of_a_list_are_ignored_as_in_consul(node: Node) -> None:
         ("/v1/event/fire/d?ns=other", 400, "Bad request: Invalid query parameter"),
     ],
 )  # fmt: skip
-async def test_a_bad_event_is_not_fired(node: Node, path: str, status: int, text: str) -> None:
+async def test_invalid_event_is_not_fired(node: Node, path: str, status: int, text: str) -> None:
     answer = await node.wire("PUT", path)
     assert answer.status == status
     assert answer.text.startswith(text)
     assert node.replica.commands == []
 
 
-async def test_the_bound_names_its_setting(start: Start) -> None:
+async def test_size_limit_error_names_its_setting(start: Start) -> None:
     node = await start(event_bytes_max=20)
     assert (await node.wire("PUT", "/v1/event/fire/abcde", b"x" * 15)).status == 200
     answer = await node.wire("PUT", "/v1/event/fire/abcde", b"x" * 16)
@@ -134,14 +134,14 @@ async def test_the_bound_names_its_setting(start: Start) -> None:
     assert "event_bytes_max" in answer.text
 
 
-async def test_a_nasty_expression_costs_nothing(node: Node) -> None:
-    """It would take Python's own matcher longer than the universe is old."""
+async def test_pathological_pattern_is_matched_quickly(node: Node) -> None:
+    """Python's backtracking matcher would take exponential time on this pattern."""
     await fire(node, "deploy", b"", "?node=" + "(k*)*" * 8 + "!")
     async with asyncio.timeout(2):
         assert await names(node) == []
 
 
-async def test_without_a_leader(node: Node) -> None:
+async def test_only_stale_list_works_without_a_leader(node: Node) -> None:
     node.replica.write_error = node.replica.read_error = NoLeader("No cluster leader")
     answer = await node.wire("PUT", "/v1/event/fire/d")
     assert (answer.status, answer.text) == (500, "No cluster leader")
@@ -149,8 +149,7 @@ async def test_without_a_leader(node: Node) -> None:
     assert (await node.wire("GET", f"{LIST}?stale")).status == 200
 
 
-async def test_a_list_is_not_staler_than_the_client_allows(node: Node) -> None:
-    """As for every other read."""
+async def test_list_honors_max_stale(node: Node) -> None:
     node.replica.stale_view = ReadView(True, 6000)
     answer = await node.wire("GET", f"{LIST}?max_stale=10s")
     assert answer.headers["x-consul-lastcontact"] == "6000"
@@ -163,7 +162,7 @@ async def test_a_list_is_not_staler_than_the_client_allows(node: Node) -> None:
 
 
 async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[Answer]]:
-    """Another client that waits."""
+    """Start a blocking query on a second connection and wait until it blocks."""
     wire = Wire(node.wire.host, node.wire.port)
     task = asyncio.create_task(wire("GET", f"{LIST}?{query}"))
     await until(lambda: node.server.gate.parked == 1)
@@ -178,7 +177,7 @@ async def until(condition: Callable[[], bool]) -> None:
     raise AssertionError("it did not happen in time")
 
 
-async def test_a_list_waits_for_another_event(node: Node) -> None:
+async def test_blocking_list_wakes_on_a_new_event(node: Node) -> None:
     await fire(node, "a")
     index = (await node.wire("GET", LIST)).index
     wire, waiting = await parked(node, f"index={index}&wait=10s")
@@ -193,7 +192,7 @@ async def test_a_list_waits_for_another_event(node: Node) -> None:
     await wire.close()
 
 
-async def test_another_name_or_node_wakes_nobody(node: Node) -> None:
+async def test_blocking_list_ignores_events_for_other_names_or_nodes(node: Node) -> None:
     await fire(node, "a")
     index = (await node.wire("GET", f"{LIST}?name=a")).index
     wire, waiting = await parked(node, f"name=a&index={index}&wait=10s")
@@ -208,21 +207,20 @@ async def test_another_name_or_node_wakes_nobody(node: Node) -> None:
     await wire.close()
 
 
-async def test_another_index_is_answered_at_once(node: Node) -> None:
-    """It need not be smaller: these numbers do not rise."""
+async def test_blocking_list_with_a_different_index_returns_immediately(node: Node) -> None:
+    """The client's index need not be smaller, because event indexes are not monotonic."""
     await fire(node, "a")
     async with asyncio.timeout(2):
         answer = await node.wire("GET", f"{LIST}?index={2**64 - 1}&wait=10s")
     assert [event["Name"] for event in answer.json] == ["a"]
 
 
-async def test_the_time_out_answers_what_there_is(node: Node) -> None:
+async def test_blocking_list_returns_the_current_events_on_timeout(node: Node) -> None:
     answer = await node.wire("GET", f"{LIST}?index=1&wait=20ms")
     assert (answer.status, answer.body, answer.index) == (200, b"[]", 1)
 
 
-async def test_the_time_out_counts_from_the_beginning(node: Node) -> None:
-    """Events that do not concern a waiter must not make it wait longer."""
+async def test_irrelevant_events_do_not_extend_the_timeout(node: Node) -> None:
     wire, waiting = await parked(node, "name=a&index=1&wait=500ms")
     async with asyncio.timeout(10):
         while not waiting.done():
@@ -233,7 +231,7 @@ async def test_the_time_out_counts_from_the_beginning(node: Node) -> None:
 
 
 @pytest.mark.usefixtures("hurried")
-async def test_who_hangs_up_waits_no_more(node: Node) -> None:
+async def test_disconnect_cancels_a_blocking_list(node: Node) -> None:
     wire, waiting = await parked(node, "index=1&wait=60s")
     waiting.cancel()
     await wire.close()
@@ -241,10 +239,10 @@ async def test_who_hangs_up_waits_no_more(node: Node) -> None:
     assert node.replica.event_watches.count == 0
 
 
-async def test_many_services_are_looked_at_in_several_turns(
+async def test_service_filters_are_evaluated_over_several_loop_iterations(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also for a watcher, who still waits for news."""
+    """This also holds for a blocking query, which must still wait for a new event."""
     monkeypatch.setattr("kvnode.http.routes.events.STEPS_AT_ONCE", 20)
     node = await start(list_turn_s=0.0)
     replica = node.replica

@@ -1,4 +1,4 @@
-"""The change feed: every change once and in order, from any point that is kept, to any reader."""
+"""Tests of the change feed, which delivers every change once and in order from any retained position."""
 
 from __future__ import annotations
 
@@ -63,12 +63,12 @@ class Reader:
         return self
 
     async def blocks(self) -> AsyncIterator[Event]:
-        """Every block; ends with the stream."""
+        """Yield every block until the stream ends."""
         while True:
             while b"\n\n" not in self._pending:
                 size = int(await self.reader.readline(), 16)
                 if not size:
-                    assert not self._pending, "the last event is whole"
+                    assert not self._pending, "the stream ended in the middle of an event"
                     return
                 self._pending += await self.reader.readexactly(size)
                 await self.reader.readline()
@@ -76,7 +76,7 @@ class Reader:
             yield parse_block(block.decode())
 
     async def take(self, count: int) -> list[Event]:
-        """The next blocks."""
+        """Return the next ``count`` blocks."""
         found: list[Event] = []
         async with asyncio.timeout(5):
             async for block in self.blocks():
@@ -86,7 +86,9 @@ class Reader:
         return found
 
     async def until(self, name: str) -> list[Event]:
-        """Everything before the event of this name, which is swallowed; heartbeats left out."""
+        """Read through the next event with this name, and return the events before it without
+        heartbeats.
+        """
         found: list[Event] = []
         async with asyncio.timeout(5):
             async for block in self.blocks():
@@ -107,7 +109,7 @@ def parse_block(block: str) -> Event:
 
 
 def apply(node: Node, *commands: Command) -> int:
-    """As the replica would, without waiting."""
+    """Apply commands synchronously, as the replica would."""
     replica = node.replica
     store = replica.store
     first = max(store.applied_index + 1, replica.next_index)
@@ -139,7 +141,7 @@ async def feed(node: Node, target: str, last_event_id: str = "") -> Reader:
     return reader
 
 
-async def test_it_begins_now_and_says_where(node: Node) -> None:
+async def test_feed_starts_at_the_current_index_and_reports_it(node: Node) -> None:
     index = apply(node, KvSet(b"a", b"old"))
     reader = await feed(node, "/v1/watch/")
     assert reader.headers["content-type"] == "text/event-stream"
@@ -152,7 +154,7 @@ async def test_it_begins_now_and_says_where(node: Node) -> None:
     assert brief([event]) == [(str(index + 1), "set", "a", "old", "new")]
 
 
-async def test_every_change_comes_once_with_what_was_and_what_is(node: Node) -> None:
+async def test_each_change_is_sent_once_with_old_and_new_entry(node: Node) -> None:
     apply(node, KvSet(b"x", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -179,8 +181,10 @@ async def test_every_change_comes_once_with_what_was_and_what_is(node: Node) -> 
     assert events[3].data["Index"] == base + 6
 
 
-async def test_changes_of_one_entry_have_ids_that_can_be_gone_on_from(node: Node) -> None:
-    """RC-66: a transaction and a deleted tree are one index; no resume loses or doubles one."""
+async def test_feed_can_resume_within_a_log_entry(node: Node) -> None:
+    """A transaction or a tree delete has one index, yet resuming neither skips nor repeats a change
+    (RC-66).
+    """
     apply(node, KvSet(b"z", b""))
     reader = await feed(node, "/v1/watch/a/")
     await reader.until("ready")
@@ -198,7 +202,7 @@ async def test_changes_of_one_entry_have_ids_that_can_be_gone_on_from(node: Node
 
 
 @pytest.mark.parametrize("by_header", [True, False])
-async def test_a_reader_goes_on_without_a_gap(node: Node, by_header: bool) -> None:
+async def test_feed_resumes_without_a_gap(node: Node, by_header: bool) -> None:
     for number in range(600):
         apply(node, KvSet(b"a/%d" % (number % 7), b"%d" % number), KvSet(b"b", b"%d" % number))
     first = node.replica.store.applied_index - 1199
@@ -211,14 +215,14 @@ async def test_a_reader_goes_on_without_a_gap(node: Node, by_header: bool) -> No
     assert [value_of(event.data["New"]) for event in events] == [str(n) for n in range(201, 600)]
 
 
-async def test_the_header_of_a_reconnect_counts_more_than_the_address(node: Node) -> None:
-    """A browser asks the same address again, with the header."""
+async def test_last_event_id_overrides_the_index_parameter(node: Node) -> None:
+    """A browser reconnects to the same URL and adds the header."""
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
     reader = await feed(node, f"/v1/watch/?index={last - 2}&initial", str(last - 1))
     assert brief((await reader.until("ready"))[1:]) == [(str(last), "set", "a", "2", "3")]
 
 
-async def test_a_point_that_is_compacted_is_refused_with_410(node: Node) -> None:
+async def test_compacted_position_is_rejected_with_410(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
     apply(node, TrimHistory(last - 1))
     for since in ("0", str(last - 2), f"{last - 1}.1"):
@@ -229,8 +233,8 @@ async def test_a_point_that_is_compacted_is_refused_with_410(node: Node) -> None
     assert brief((await (await feed(node, "/v1/watch/", str(last - 1))).until("ready"))[1:])
 
 
-async def test_a_point_in_the_future_is_refused_too(node: Node) -> None:
-    """The reader comes from another cluster, or from before a restore."""
+async def test_future_position_is_rejected_with_410(node: Node) -> None:
+    """Such a position comes from another cluster, or from before a restore."""
     apply(node, KvSet(b"a", b"1"))
     for since in ("99", "99.4"):
         reader = await Reader(node).open("/v1/watch/a", since)
@@ -238,7 +242,7 @@ async def test_a_point_in_the_future_is_refused_too(node: Node) -> None:
         assert b"99 lies in the future" in await reader.reader.read(500)
 
 
-async def test_a_stale_feed_waits_for_a_node_that_is_behind(node: Node) -> None:
+async def test_stale_feed_waits_until_the_node_catches_up(node: Node) -> None:
     apply(node, KvSet(b"a", b"1"))
     index = node.replica.store.applied_index
     reader = await feed(node, "/v1/watch/?stale", str(index + 1))
@@ -248,7 +252,7 @@ async def test_a_stale_feed_waits_for_a_node_that_is_behind(node: Node) -> None:
     assert [event.id for event in events] == [str(index + 2)]
 
 
-async def test_the_state_comes_first_if_it_is_asked_for(node: Node) -> None:
+async def test_initial_sends_the_existing_keys_first(node: Node) -> None:
     for number in range(300):
         apply(node, KvSet(b"a/%03d" % number, b"%d" % number))
     last = apply(node, KvSet(b"b", b""))
@@ -263,7 +267,7 @@ async def test_the_state_comes_first_if_it_is_asked_for(node: Node) -> None:
     assert [event.id for event in await reader.take(1)] == [str(last + 1)]
 
 
-async def test_changes_while_the_state_is_taken_come_after_it(node: Node) -> None:
+async def test_changes_during_the_initial_state_follow_it(node: Node) -> None:
     for number in range(200):
         apply(node, KvSet(b"a/%03d" % number, bytes(20_000)))
     reader = await feed(node, "/v1/watch/a/?initial")
@@ -275,8 +279,8 @@ async def test_changes_while_the_state_is_taken_come_after_it(node: Node) -> Non
     ]  # fmt: skip
 
 
-async def test_a_quiet_reader_is_carried_along_by_heartbeats(start: Start) -> None:
-    """Else the window would move on past it, although it has missed nothing."""
+async def test_heartbeats_advance_the_position_of_an_idle_client(start: Start) -> None:
+    """Otherwise the history would be compacted past the client, although it has missed nothing."""
     node = await start(feed_heartbeat_s=0.05)
     apply(node, KvSet(b"busy", b"0"))
     reader = await feed(node, "/v1/watch/quiet/")
@@ -290,7 +294,7 @@ async def test_a_quiet_reader_is_carried_along_by_heartbeats(start: Start) -> No
     assert (await again.take(1))[0].name == "start"
 
 
-async def test_a_heartbeat_says_when_nobody_leads(start: Start) -> None:
+async def test_heartbeat_reports_a_missing_leader(start: Start) -> None:
     node = await start(feed_heartbeat_s=0.05)
     apply(node, KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/")
@@ -316,7 +320,7 @@ async def test_isolation_is_reported_without_waiting_for_the_heartbeat(start: St
     assert [beat.id for beat in beats] == [str(index), ""]
 
 
-async def test_a_reader_that_the_window_has_overtaken_is_told_so_and_cut(node: Node) -> None:
+async def test_client_that_falls_behind_the_history_gets_a_compacted_event(node: Node) -> None:
     apply(node, KvSet(b"a", b"0"))
     since = node.replica.store.applied_index
     for number in range(300):
@@ -328,11 +332,11 @@ async def test_a_reader_that_the_window_has_overtaken_is_told_so_and_cut(node: N
     assert (cut.name, cut.id) == ("compacted", "")
     assert cut.data["Oldest"] == last - 1
     ids = [int(event.id) for event in events]
-    assert ids == list(range(ids[0], ids[0] + len(ids))), "what came until then is whole"
+    assert ids == list(range(ids[0], ids[0] + len(ids))), "the events before it have no gap"
     assert len(ids) < 297
 
 
-async def test_a_snapshot_that_is_installed_leaves_no_gap(node: Node) -> None:
+async def test_snapshot_install_leaves_no_gap(node: Node) -> None:
     apply(node, KvSet(b"a", b"1"))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -355,7 +359,7 @@ async def test_a_snapshot_that_is_installed_leaves_no_gap(node: Node) -> None:
     ]
 
 
-async def test_a_snapshot_beyond_the_window_is_told_plainly(node: Node) -> None:
+async def test_snapshot_beyond_the_history_causes_a_compacted_event(node: Node) -> None:
     apply(node, KvSet(b"a", b"1"))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -368,17 +372,17 @@ async def test_a_snapshot_beyond_the_window_is_told_plainly(node: Node) -> None:
     assert (event.name, event.data["Oldest"]) == ("compacted", 71)
 
 
-async def test_without_history_a_feed_begins_now_and_cannot_go_on(node: Node) -> None:
+async def test_feed_cannot_resume_when_history_is_disabled(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), TrimHistory(0, recording=False))
     assert (await Reader(node).open("/v1/watch/a", str(last - 1))).status == 410
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
     apply(node, KvSet(b"a", b"2"))
     [event] = [event async for event in reader.blocks()]
-    assert event.name == "compacted", "a change that is not known is not passed over in silence"
+    assert event.name == "compacted", "a missed change must not be skipped silently"
 
 
-async def test_a_large_value_comes_whole(node: Node) -> None:
+async def test_large_value_arrives_intact(node: Node) -> None:
     apply(node, KvSet(b"a", bytes(500_000)))
     reader = await feed(node, "/v1/watch/a?index=0")
     apply(node, KvSet(b"a", b"x" * 512_000))
@@ -387,10 +391,10 @@ async def test_a_large_value_comes_whole(node: Node) -> None:
     assert second.data["Old"] == first.data["New"]
 
 
-async def test_feeds_of_one_prefix_share_what_is_read(
+async def test_feeds_on_one_prefix_share_encoded_changes(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And those of another are not woken."""
+    """Feeds on other prefixes are not woken."""
     apply(node, KvSet(b"z", b""))
     readers = [await feed(node, "/v1/watch/a") for _ in range(20)]
     quiet = await feed(node, "/v1/watch/b")
@@ -411,7 +415,7 @@ async def test_feeds_of_one_prefix_share_what_is_read(
 
 
 @pytest.mark.usefixtures("hurried")
-async def test_a_reader_that_hangs_up_leaves_nothing_behind(node: Node) -> None:
+async def test_disconnect_releases_the_feed(node: Node) -> None:
     apply(node, KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -421,7 +425,7 @@ async def test_a_reader_that_hangs_up_leaves_nothing_behind(node: Node) -> None:
     await _until(lambda: watches.count == 0 and node.server.gate.streams == 0)
 
 
-async def test_a_reader_that_hangs_up_in_the_state_frees_its_view(start: Start) -> None:
+async def test_disconnect_during_the_initial_state_releases_the_view(start: Start) -> None:
     node = await start(feed_initials_max=1)
     for number in range(200):
         apply(node, KvSet(b"a/%03d" % number, bytes(50_000)))
@@ -432,7 +436,7 @@ async def test_a_reader_that_hangs_up_in_the_state_frees_its_view(start: Start) 
     assert len(await second.until("ready")) == 201
 
 
-async def test_a_state_that_nobody_takes_is_cut_with_a_last_event(start: Start) -> None:
+async def test_unread_initial_state_ends_with_a_cut_event(start: Start) -> None:
     node = await start(feed_initial_s=0.0)
     for number in range(10):
         apply(node, KvSet(b"a/%d" % number, bytes(100_000)))
@@ -442,7 +446,7 @@ async def test_a_state_that_nobody_takes_is_cut_with_a_last_event(start: Start) 
     assert "did not read" in events[-1].data["Error"]
 
 
-async def test_the_server_ends_its_feeds_properly_when_it_closes(node: Node) -> None:
+async def test_shutdown_ends_feeds_cleanly(node: Node) -> None:
     apply(node, KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -467,25 +471,25 @@ async def test_the_server_ends_its_feeds_properly_when_it_closes(node: Node) -> 
         ("/v1/watch/a?ns=other", "", 400),
     ],
 )
-async def test_bad_input_is_refused(
+async def test_invalid_request_is_rejected(
     node: Node, target: str, last_event_id: str, status: int
 ) -> None:
     assert (await Reader(node).open(target, last_event_id)).status == status
 
 
-async def test_it_is_not_begun_without_a_leader_unless_stale(node: Node) -> None:
+async def test_only_a_stale_feed_starts_without_a_leader(node: Node) -> None:
     node.replica.read_error = NoLeader()
     assert (await Reader(node).open("/v1/watch/")).status == 500
     assert (await feed(node, "/v1/watch/?stale")).status == 200
 
 
-async def test_other_methods_are_refused(node: Node) -> None:
+async def test_other_methods_are_rejected(node: Node) -> None:
     _, writer = streams = await node.connect()
     writer.write(b"PUT /v1/watch/a HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
     assert (await read_answer(streams[0])).status == 405
 
 
-def test_ids_are_read_back() -> None:
+def test_event_ids_are_parsed() -> None:
     assert parse_event_id("57") == Point(57, -1)
     assert parse_event_id("57.3") == Point(57, 3)
     assert parse_event_id("0") == Point(0, -1)
@@ -499,14 +503,14 @@ async def _until(condition: Any) -> None:
             await asyncio.sleep(0.005)
 
 
-async def test_parked_feeds_go_on_a_few_at_a_time_in_order(node: Node) -> None:
-    """RC-69."""
+async def test_waiting_feeds_resume_in_order_and_in_batches(node: Node) -> None:
+    """Resuming all of them in one iteration would stall the event loop (RC-69)."""
     loop = asyncio.get_running_loop()
     feeds = feed_module.Feeds(node.replica, HttpSettings(node_name="n"))
     parked = [loop.create_future() for _ in range(3 * feed_module.RESUMED_AT_ONCE)]
     for woken in parked:
         feeds.resume(woken, False)
-    parked[0].cancel()  # its reader hung up meanwhile
+    parked[0].cancel()  # its client has disconnected
     gone_on = []
     while not parked[-1].done():
         await asyncio.sleep(0)
@@ -516,10 +520,10 @@ async def test_parked_feeds_go_on_a_few_at_a_time_in_order(node: Node) -> None:
     assert gone_on == [once, 2 * once, 3 * once]
 
 
-async def test_a_heartbeat_does_not_carry_a_woken_feed_past_its_change(
+async def test_heartbeat_does_not_skip_the_change_that_woke_a_feed(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A feed that waits for its turn has something to tell, whatever else happens before."""
+    """A woken feed must send its change, whatever happens while it waits to resume."""
     node = await start(feed_heartbeat_s=0.02)
     held: list[asyncio.Future[bool]] = []
     real, is_released = feed_module.Feeds.resume, False
@@ -541,7 +545,7 @@ async def test_a_heartbeat_does_not_carry_a_woken_feed_past_its_change(
     is_released = True
     held.pop().set_result(False)
     events = await reader.take(1)
-    while not events[-1].name:  # heartbeats from before
+    while not events[-1].name:  # skip earlier heartbeats
         events = await reader.take(1)
     assert events[-1].data["Key"] == "a/1"
 
@@ -549,7 +553,7 @@ async def test_a_heartbeat_does_not_carry_a_woken_feed_past_its_change(
 async def begun(
     feeds: feed_module.Feeds, store: Store, point: Point | None, query: bytes = b""
 ) -> AsyncGenerator[bytes, None]:
-    """A feed of ``a/`` without a connection: it goes on only when it is asked to."""
+    """Open a feed on ``a/`` without a connection, so that it advances only when the test reads it."""
     one = feed_module._Feed(feeds, lambda: store, b"a/", point)
     await one.open(parse_options(query))
     return one.chunks()
@@ -564,7 +568,7 @@ async def until_ready(chunks: AsyncGenerator[bytes, None]) -> list[Event]:
 
 @pytest.fixture
 def feeds(node: Node, monkeypatch: pytest.MonkeyPatch) -> feed_module.Feeds:
-    """One of them reads in a turn, ten rows."""
+    """Return feeds of which only one reads per loop iteration, ten rows at a time."""
     monkeypatch.setattr("kvnode.scheduling.budget_table.FEED_S", 0.0)
     monkeypatch.setattr(feed_module, "_ROWS_MAX", 10)
     return feed_module.Feeds(node.replica, HttpSettings(node_name="n"))
@@ -578,10 +582,10 @@ def counted(monkeypatch: pytest.MonkeyPatch) -> Counted:
     return counted
 
 
-async def test_feeds_that_lag_take_turns(
+async def test_lagging_feeds_are_served_round_robin(
     node: Node, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
-    """RC-69; and none has to wait until another has caught up."""
+    """No feed stalls the loop (RC-69) or waits until another has caught up."""
     last = apply(node, *[KvSet(b"a/%d" % number, b"x") for number in range(200)])
     behind = [200, *range(1, 50)]
     ended: list[int] = []
@@ -596,7 +600,7 @@ async def test_feeds_that_lag_take_turns(
     assert ended == sorted(behind)
 
 
-async def test_the_state_is_told_with_pauses_among_tombstones(
+async def test_initial_state_yields_while_skipping_tombstones(
     node: Node, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
     keys = [b"a/%d" % number for number in range(100)]
@@ -606,10 +610,10 @@ async def test_the_state_is_told_with_pauses_among_tombstones(
     assert counted.most <= 11 < counted.all
 
 
-async def test_what_changes_while_a_reader_is_slow_is_told(
+async def test_change_during_a_slow_read_is_not_missed(
     node: Node, feeds: feed_module.Feeds
 ) -> None:
-    """Between its last read and its parking a feed waits for its client, and watches nothing."""
+    """While a feed waits for its client to read, it has no watcher registered."""
     chunks = await begun(feeds, node.replica.store, None)
     await until_ready(chunks)
     apply(node, KvSet(b"a/1", b"x"))
@@ -620,10 +624,10 @@ async def test_what_changes_while_a_reader_is_slow_is_told(
 
 
 @pytest.mark.parametrize("hidden", [0, 8, 9, 35])
-async def test_ids_say_nothing_of_hidden_changes(
+async def test_event_ids_do_not_reveal_hidden_changes(
     node: Node, feeds: feed_module.Feeds, hidden: int
 ) -> None:
-    """Wherever a read ends among them."""
+    """This holds wherever a read of the history ends among the changes."""
     secret = [b"a/%d/secret/%d" % (part, at) for part in (1, 2) for at in range(hidden)]
     apply(node, *[KvSet(key, b"x") for key in (b"a/1", b"a/2", *secret)])
     index = apply(node, KvDeleteTree(b"a/"))

@@ -1,4 +1,4 @@
-"""``/health/leader``: 200 from the confirmed leader only."""
+"""Tests of ``/health/leader``, which returns 200 only on a confirmed leader."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ async def ask(replica: FakeReplica) -> Response:
     return await health.HealthRoutes(context).leader(request)
 
 
-async def test_the_leader_says_so_once_a_majority_confirmed_it() -> None:
+async def test_leader_passes_after_a_quorum_confirms_it() -> None:
     replica = FakeReplica()
     answer = await ask(replica)
     assert (answer.status, answer.body.splitlines()[0]) == (200, b"leading")
     assert replica.reads == [Consistency.CONSISTENT]
 
 
-async def test_a_follower_says_who_leads_and_asks_nobody() -> None:
+async def test_follower_fails_and_names_the_leader_without_a_read() -> None:
     replica = FakeReplica()
     replica.state = replica.state._replace(
         role=Role.FOLLOWER, leader_id=OTHER, leader_name="kvnode-1"
@@ -39,13 +39,13 @@ async def test_a_follower_says_who_leads_and_asks_nobody() -> None:
     assert replica.reads == []
 
 
-async def test_a_leader_that_is_cut_off_does_not_claim_to_lead() -> None:
+async def test_partitioned_leader_fails() -> None:
     replica = FakeReplica()
     replica.read_error = NoLeader("No cluster leader")
     assert (await ask(replica)).status == 503
 
 
-async def test_a_leader_that_is_not_confirmed_in_time_does_not_claim_to_lead(
+async def test_leader_fails_if_the_confirmation_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(health, "CONFIRM_S", 0.02)
@@ -57,7 +57,7 @@ async def test_a_leader_that_is_not_confirmed_in_time_does_not_claim_to_lead(
     replica.release()
 
 
-async def test_a_stopping_leader_is_none() -> None:
+async def test_stopping_leader_fails() -> None:
     replica = FakeReplica()
     replica.state = replica.state._replace(state="stopping", reason="this node is shutting down")
     assert (await ask(replica)).status == 503

@@ -1,4 +1,4 @@
-"""The KV routes as plain functions."""
+"""Unit tests of KV request parsing and JSON encoding, without a server."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ def test_writes_become_commands(method: str, target: bytes, command: object) -> 
     assert operation.command == command
 
 
-def test_an_empty_query_costs_nothing() -> None:
+def test_empty_and_short_queries_are_cached() -> None:
     assert parse_options(b"") is NO_OPTIONS
-    assert parse_options(b"stale") is parse_options(b"stale"), "remembered"
+    assert parse_options(b"stale") is parse_options(b"stale"), "the result is cached"
 
 
-def test_long_queries_are_not_remembered() -> None:
-    """A stranger must not fill the memory with queries (RC-67)."""
+def test_long_queries_are_not_cached() -> None:
+    """A client must not be able to fill the memory with query strings (RC-67)."""
     query = b"x=" + b"a" * 200
     assert parse_options(query) is not parse_options(query)
 
@@ -63,10 +63,10 @@ uint64 = st.integers(0, 2**64 - 1)
 
 
 @given(keys, st.binary(max_size=50), uint64, uint64, st.sampled_from(["", "6f1c2c1e-8a2b"]))
-def test_entries_are_json_with_the_exact_members(
+def test_entry_json_has_exactly_the_expected_fields(
     key: bytes, value: bytes, flags: int, index: int, session: str
 ) -> None:
-    """Built by hand, so it is compared with a real parser."""
+    """The JSON is formatted by hand, so the test checks it with a real parser."""
     document = entry_json(KVPair(key, value, flags, 1, index, 2, session))
     entry = json.loads(document)
     names = ["LockIndex", "Key", "Flags", "Value", "Session", "CreateIndex", "ModifyIndex"]
@@ -97,8 +97,8 @@ def test_pretty_changes_only_the_layout(value: object) -> None:
     assert prettify(b"[]") == b"[]\n"
 
 
-def test_a_failing_store_is_an_answer_and_no_exception() -> None:
-    """A completion must not raise into the replica."""
+def test_store_exception_becomes_an_error_response() -> None:
+    """A callback must not raise into the replica."""
     replica = FakeReplica()
     answers: list[Response] = []
     operation = parse("GET", b"/v1/kv/a")

@@ -1,4 +1,4 @@
-"""Reads of the past: history, and a key as it was (both shells)."""
+"""Tests of ``?history`` and ``?as_of`` on both HTTP servers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def values(document: Any) -> list[tuple[int, str | None, bytes | None]]:
     ]
 
 
-async def test_the_history_of_a_key_is_the_newest_first(node: Node) -> None:
+async def test_history_lists_the_newest_revision_first(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2", 5), KvSet(b"b", b""), KvDelete(b"a"))
     answer = await node.wire("GET", "/v1/kv/a?history")
     assert answer.status == 200
@@ -50,7 +50,7 @@ async def test_the_history_of_a_key_is_the_newest_first(node: Node) -> None:
     assert "x-kvnode-more" not in answer.headers
 
 
-async def test_it_is_bounded_and_says_so(node: Node) -> None:
+async def test_history_is_limited_and_reports_more(node: Node) -> None:
     apply(node, *[KvSet(b"a", b"%d" % number) for number in range(30)])
     assert len((await node.wire("GET", "/v1/kv/a?history")).json) == 20
     answer = await node.wire("GET", "/v1/kv/a?history&limit=2")
@@ -59,7 +59,7 @@ async def test_it_is_bounded_and_says_so(node: Node) -> None:
     assert len((await node.wire("GET", "/v1/kv/a?history&limit=1000")).json) == 30
 
 
-async def test_what_is_below_the_window_has_no_author(node: Node) -> None:
+async def test_revision_older_than_the_history_has_no_cause(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     apply(node, TrimHistory(last - 1))
     answer = await node.wire("GET", "/v1/kv/a?history")
@@ -67,13 +67,13 @@ async def test_what_is_below_the_window_has_no_author(node: Node) -> None:
     assert answer.headers["x-kvnode-oldest-index"] == str(last - 1)
 
 
-async def test_a_key_that_nobody_knows_is_404(node: Node) -> None:
+async def test_history_of_an_unknown_key_is_404(node: Node) -> None:
     apply(node, KvSet(b"a", b"1"))
     answer = await node.wire("GET", "/v1/kv/b?history")
     assert (answer.status, answer.body) == (404, b"")
 
 
-async def test_a_key_is_read_as_it_was(node: Node) -> None:
+async def test_as_of_returns_the_earlier_value(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvDelete(b"a"), KvSet(b"a", b"4"))
     for back, value in ((0, b"4"), (2, b"2"), (3, b"1")):
         answer = await node.wire("GET", f"/v1/kv/a?as_of={last - back}")
@@ -87,7 +87,7 @@ async def test_a_key_is_read_as_it_was(node: Node) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/kv/a"])
-async def test_an_index_outside_of_the_window_is_410(node: Node, path: str) -> None:
+async def test_index_outside_the_history_is_410(node: Node, path: str) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     apply(node, TrimHistory(last))
     answer = await node.wire("GET", f"{path}?as_of={last - 1}")
@@ -105,17 +105,17 @@ async def test_an_index_outside_of_the_window_is_410(node: Node, path: str) -> N
         "as_of=18446744073709551616",
     ],
 )  # fmt: skip
-async def test_bad_input_is_refused(node: Node, query: str) -> None:
+async def test_invalid_parameters_are_rejected(node: Node, query: str) -> None:
     apply(node, KvSet(b"a", b"1"))
     for path in ("/v1/kv/a", "/kv/a"):
         assert (await node.wire("GET", f"{path}?{query}")).status == 400
 
 
-async def test_a_key_is_needed(node: Node) -> None:
+async def test_history_requires_a_key(node: Node) -> None:
     assert (await node.wire("GET", "/v1/kv/?history")).status == 400
 
 
-async def test_our_own_route_answers_with_the_same_document(node: Node) -> None:
+async def test_plain_route_returns_the_same_history(node: Node) -> None:
     apply(node, KvSet(b"a", b"1"))
     own, consul = [await node.wire("GET", f"{path}?history") for path in ("/kv/a", "/v1/kv/a")]
     assert own.json == consul.json

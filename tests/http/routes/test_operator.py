@@ -1,4 +1,4 @@
-"""``/v1/operator``, against a replica that a test sets."""
+"""Tests of ``/v1/operator`` against a fake replica."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -
         ("?name=x", 500, 'name "x" was not found in the Raft configuration'),
     ],
 )  # fmt: skip
-async def test_who_is_no_peer_is_not_removed(
+async def test_removing_an_unknown_peer_fails(
     node: Node, query: str, status: int, text: str
 ) -> None:
     answer = await node.wire("DELETE", f"/v1/operator/raft/peer{query}")
@@ -52,8 +52,8 @@ async def test_who_is_no_peer_is_not_removed(
     assert node.replica.removed == []
 
 
-async def test_a_name_that_two_carry_needs_an_id(node: Node) -> None:
-    """An old incarnation beside a new one."""
+async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
+    """An old and a new incarnation of a node can share a name."""
     members = node.replica.state.members
     node.replica.state = node.replica.state._replace(
         members=(members[0], members[1]._replace(name="kvnode-0"))
@@ -68,7 +68,7 @@ async def test_a_name_that_two_carry_needs_an_id(node: Node) -> None:
 # -- autopilot configuration
 
 
-async def test_the_parameters_are_shown_in_consuls_order(node: Node) -> None:
+async def test_autopilot_fields_are_in_consuls_order(node: Node) -> None:
     answer = await node.wire("GET", CONFIGURATION)
     assert answer.text == (
         '{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,"MinQuorum":0,'
@@ -77,7 +77,7 @@ async def test_the_parameters_are_shown_in_consuls_order(node: Node) -> None:
     )
 
 
-async def test_what_is_put_is_shown(node: Node) -> None:
+async def test_autopilot_update_is_read_back(node: Node) -> None:
     answer = await node.wire("PUT", CONFIGURATION, json.dumps(FULL))
     assert (answer.status, answer.text) == (200, "true")
     found = (await node.wire("GET", CONFIGURATION)).json
@@ -85,8 +85,8 @@ async def test_what_is_put_is_shown(node: Node) -> None:
     assert found["CreateIndex"] == found["ModifyIndex"] > 0
 
 
-async def test_what_is_left_out_becomes_zero_and_names_fold_their_case(node: Node) -> None:
-    """As in Consul; a duration may be a number of nanoseconds."""
+async def test_missing_autopilot_fields_become_zero_and_names_ignore_case(node: Node) -> None:
+    """As in Consul, a duration may also be a number of nanoseconds."""
     body = '{"lastcontactthreshold": 5000000, "ModifyIndex": 7}'
     assert (await node.wire("PUT", CONFIGURATION, body)).text == "true"
     found = (await node.wire("GET", CONFIGURATION)).json
@@ -94,7 +94,7 @@ async def test_what_is_left_out_becomes_zero_and_names_fold_their_case(node: Nod
     assert (found["CleanupDeadServers"], found["ServerStabilizationTime"]) == (False, "0s")
 
 
-async def test_cas(node: Node) -> None:
+async def test_autopilot_update_supports_cas(node: Node) -> None:
     async def put(cas: int) -> str:
         return (await node.wire("PUT", f"{CONFIGURATION}?cas={cas}", "{}")).text
 
@@ -124,14 +124,16 @@ async def test_cas(node: Node) -> None:
          'Error parsing cas value: strconv.ParseUint: parsing "abc": invalid syntax'),
     ],
 )  # fmt: skip
-async def test_a_bad_change_changes_nothing(node: Node, query: str, body: str, reason: str) -> None:
+async def test_invalid_autopilot_update_is_not_proposed(
+    node: Node, query: str, body: str, reason: str
+) -> None:
     answer = await node.wire("PUT", CONFIGURATION + query, body)
     assert answer.status == 400
     assert answer.text.startswith(reason)
     assert node.replica.commands == []
 
 
-async def test_without_a_leader_it_is_consuls_error(node: Node) -> None:
+async def test_missing_leader_gives_consuls_error(node: Node) -> None:
     node.replica.write_error = node.replica.read_error = NoLeader("No cluster leader")
     for method, path in (
         ("PUT", CONFIGURATION),
@@ -147,7 +149,7 @@ async def test_without_a_leader_it_is_consuls_error(node: Node) -> None:
 # -- health, state, usage, keyring
 
 
-async def test_health_has_consuls_members(node: Node) -> None:
+async def test_health_has_consuls_fields(node: Node) -> None:
     answer = await node.wire("GET", "/v1/operator/autopilot/health")
     assert answer.status == 200
     assert list(answer.json) == ["Healthy", "FailureTolerance", "Servers"]
@@ -161,7 +163,7 @@ async def test_health_has_consuls_members(node: Node) -> None:
     assert len(since) == len("2026-01-02T03:04:05Z")
 
 
-async def test_ill_health_is_429_with_the_same_body(node: Node) -> None:
+async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
     good = node.replica.judgement
     sick = good.servers[1]._replace(healthy=False, alive=False)
     node.replica.judgement = ClusterHealth(False, 0, (good.servers[0], sick))
@@ -183,7 +185,7 @@ async def test_usage_counts_nodes_and_their_service(node: Node) -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "DELETE"])
-async def test_there_is_no_keyring(node: Node, method: str) -> None:
+async def test_keyring_routes_return_an_error(node: Node, method: str) -> None:
     answer = await node.wire(method, "/v1/operator/keyring")
     assert answer.status == 500
     assert "encryption not enabled" in answer.text
@@ -197,10 +199,10 @@ async def test_another_datacenter_is_unknown(node: Node, path: str) -> None:
     assert (answer.status, answer.text) == (500, "No path to datacenter")
 
 
-# -- members that go and come
+# -- force-leave and join
 
 
-async def test_force_leave(node: Node) -> None:
+async def test_force_leave_removes_a_member_by_name(node: Node) -> None:
     answer = await node.wire("PUT", "/v1/agent/force-leave/kvnode-1")
     assert (answer.status, answer.body) == (200, b"")
     assert (await node.wire("PUT", "/v1/agent/force-leave/kvnode-1.dc1?prune")).status == 200
@@ -209,7 +211,7 @@ async def test_force_leave(node: Node) -> None:
     assert (answer.status, answer.text) == (500, "agent: No node found with name 'nobody'")
 
 
-async def test_join(node: Node) -> None:
+async def test_join_passes_the_address_and_reports_failure(node: Node) -> None:
     answer = await node.wire("PUT", "/v1/agent/join/10.0.0.9:8300")
     assert (answer.status, answer.body) == (200, b"")
     assert node.replica.joined == ["10.0.0.9:8300"]

@@ -1,4 +1,4 @@
-"""Prepared queries. What is answered is compared with Consul's in ``tests/conformance``."""
+"""Tests of prepared queries. ``tests/conformance`` compares the responses with Consul's."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def found(node: Node, asked: str) -> list[str]:
     return [item["Node"]["Node"] for item in answer["Nodes"]]
 
 
-async def test_the_nearest_comes_first_and_the_others_by_chance(node: Node) -> None:
+async def test_near_node_comes_first_and_the_others_are_shuffled(node: Node) -> None:
     await register(node, "kvnode-0", *[f"n{number}" for number in range(9)])
     await ask(node, "POST", "/v1/query", Name="q", Service={"Service": "web", "Near": "n3"})
     orders = {tuple(await found(node, "q/execute")) for _ in range(20)}
@@ -42,7 +42,7 @@ async def test_the_nearest_comes_first_and_the_others_by_chance(node: Node) -> N
     assert await found(node, "q/execute?near=_agent&limit=1") == ["kvnode-0"]
 
 
-async def test_no_turn_shuffles_all_instances(
+async def test_shuffling_is_spread_over_loop_iterations(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, counted = await start(list_turn_s=0.0), Counted()
@@ -60,7 +60,7 @@ async def test_no_turn_shuffles_all_instances(
     assert counted.most < len(names) - 1 <= counted.all
 
 
-async def test_a_query_ends_with_its_session(node: Node) -> None:
+async def test_query_is_deleted_with_its_session(node: Node) -> None:
     session = (await ask(node, "PUT", "/v1/session/create", TTL="30s"))["ID"]
     service = {"Service": "web"}
     await ask(node, "POST", "/v1/query", Name="q", Session=session, Service=service)
@@ -71,7 +71,7 @@ async def test_a_query_ends_with_its_session(node: Node) -> None:
     await ask(node, "POST", "/v1/query", Name="Q", Service=service)
     engine = node.replica.store.engine
     rows = [len(list(read_acl_rows(engine, kind))) for kind in ("query", "query-name")]
-    assert rows == [1, 1], "the first one's are gone"
+    assert rows == [1, 1], "the first query's rows are deleted"
     assert await found(node, "q/execute") == []
 
 
@@ -93,7 +93,7 @@ async def test_a_new_name_replaces_the_old_one(node: Node) -> None:
     assert await found(node, "old/execute") == []
 
 
-async def test_a_template_is_found_by_a_name_only(node: Node) -> None:
+async def test_template_resolves_by_name_only(node: Node) -> None:
     service = {"Service": "db"}
     made = await ask(
         node, "POST", "/v1/query", Name="geo-", Template={"Type": TEMPLATE}, Service=service
@@ -105,8 +105,8 @@ async def test_a_template_is_found_by_a_name_only(node: Node) -> None:
     assert (await node.wire("GET", f"/v1/query/{made['ID']}")).status == 200
 
 
-async def test_refusals_leave_nothing_in_memory(node: Node) -> None:
-    """An exception that is raised more than once keeps every frame that it went through."""
+async def test_errors_do_not_leak_tracebacks(node: Node) -> None:
+    """An exception object that is raised repeatedly retains the frames of every raise."""
 
     def tracebacks() -> int:
         gc.collect()

@@ -1,4 +1,4 @@
-"""``/`` as one key: the setting ``root_key``."""
+"""Tests of the setting ``root_key``, which serves one key at ``/``."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def test_post_stores_and_get_shows(start: Start) -> None:
     assert (await asked(node, "PUT", b"x"))[0] == 405
 
 
-async def test_a_line_for_each_pod(start: Start) -> None:
+async def test_root_pods_shows_one_line_per_pod(start: Start) -> None:
     node = await start(root_key="note", root_pods=True)
     rows = [f"kubia-{n}.kubia.default.svc.cluster.local:8300" for n in (1, 0)]
     node.replica.pod_rows = [UNREACHABLE._replace(address=row) for row in rows]
@@ -38,17 +38,17 @@ async def test_a_line_for_each_pod(start: Start) -> None:
     ]
 
 
-async def test_off_unless_it_is_asked_for(node: Node) -> None:
+async def test_root_key_is_disabled_by_default(node: Node) -> None:
     assert (await asked(node))[0] == 301
     assert (await asked(node, "POST", b"hello"))[0] == 405
 
 
-async def test_how_to_read_has_to_make_sense(start: Start) -> None:
+async def test_conflicting_consistency_modes_are_rejected(start: Start) -> None:
     node = await start(root_key="note")
     assert (await node.wire("GET", "/?stale")).status == 200
     assert (await node.wire("GET", "/?stale&consistent")).status == 400
 
 
-async def test_a_value_has_the_same_limit_as_elsewhere(start: Start) -> None:
+async def test_value_size_limit_applies(start: Start) -> None:
     node = await start(root_key="note", value_bytes_max=100)
     assert (await asked(node, "POST", b"x" * 101))[0] == 413

@@ -33,8 +33,8 @@ async def test_openapi_describes_every_route_and_no_other(node: Node) -> None:
     assert described == routed - hidden
 
 
-def test_the_page_of_all_routes_is_current() -> None:
-    """``make docs`` writes it."""
+def test_generated_route_reference_is_up_to_date() -> None:
+    """``make docs`` regenerates the page."""
     assert DOCS.with_name("routes.md").read_text(encoding="utf-8").splitlines() == list(lines())
 
 
@@ -46,7 +46,7 @@ async def test_the_manual_names_every_own_route(node: Node) -> None:
 
 
 @pytest.mark.parametrize("ui", [True, False])
-async def test_the_page_can_be_turned_off(start: Start, ui: bool) -> None:
+async def test_web_ui_can_be_disabled(start: Start, ui: bool) -> None:
     node = await start(ui=ui)
     root = await node.wire("GET", "/")
     assert (root.status, root.text) == (
@@ -65,8 +65,8 @@ def test_the_longest_prefix_wins() -> None:
     assert found.route.path == "/a/"
 
 
-async def test_discovery_may_fail_or_hang(start: Start) -> None:
-    """``/pods`` then asks the members it knows, and says so."""
+async def test_pods_route_survives_failing_or_hanging_discovery(start: Start) -> None:
+    """``/pods`` then queries the known members and adds a note."""
 
     async def fails() -> list[str]:
         raise OSError("no resolver")
@@ -91,7 +91,7 @@ async def test_discovery_may_fail_or_hang(start: Start) -> None:
     assert node.replica.asked == ("a:8300", "b:8300")
 
 
-async def test_agent_hooks(start: Start) -> None:
+async def test_reload_and_leave_call_the_agents_hooks(start: Start) -> None:
     called: list[str] = []
 
     async def reload() -> None:
@@ -109,7 +109,7 @@ async def test_agent_hooks(start: Start) -> None:
 
 
 async def test_metrics_have_bounded_labels(node: Node) -> None:
-    """RC-67: no path, key or made-up method of a client becomes a label."""
+    """A client's path, key or invented method must never become a label (RC-67)."""
     for i in range(20):
         await node.wire("GET", f"/x{i}")
         await node.wire("GET", f"/v1/kv/k{i}")

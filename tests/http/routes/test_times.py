@@ -1,4 +1,4 @@
-"""``GET /times``."""
+"""Tests of ``GET /times``."""
 
 from __future__ import annotations
 

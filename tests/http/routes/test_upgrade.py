@@ -1,4 +1,4 @@
-"""``/upgrade``: versions and levels of the members, and the end of the way back."""
+"""Tests of ``/upgrade``: the members' versions and feature levels, and finalizing an upgrade."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def ask(node: Node, method: str, path: str) -> tuple[int, Any]:
     return answer.status, json.loads(answer.body)
 
 
-async def test_what_an_upgrade_waits_for(node: Node) -> None:
+async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
     node.replica.state = node.replica.state._replace(
         members=tuple(
             member._replace(version=version, level=level)
@@ -45,7 +45,7 @@ async def test_what_an_upgrade_waits_for(node: Node) -> None:
     assert (await ask(node, "GET", "/upgrade"))[1]["remaining_s"] == 90
 
 
-async def test_the_way_back_is_ended_or_not(node: Node) -> None:
+async def test_finalize_returns_the_level_or_the_error(node: Node) -> None:
     assert await ask(node, "POST", "/upgrade/finalize") == (200, {"level": 1})
     node.replica.admin_error = LevelTooLow(TOO_OLD)
     answer = await node.wire("POST", "/upgrade/finalize")
@@ -56,22 +56,24 @@ async def test_the_way_back_is_ended_or_not(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("path", "status"), [("/kv/a", 409), ("/v1/kv/a", 400)])
-async def test_a_write_that_a_member_is_too_old_for(node: Node, path: str, status: int) -> None:
-    """Consul's clients send again what gave a 500."""
+async def test_write_that_needs_a_higher_feature_level_is_4xx(
+    node: Node, path: str, status: int
+) -> None:
+    """It must not be 500, because Consul's clients would retry it."""
     node.replica.write_error = LevelTooLow(TOO_OLD)
     answer = await node.wire("PUT", path, b"v")
     assert answer.status == status
     assert TOO_OLD in answer.body.decode()
 
 
-async def test_members_name_their_version(node: Node) -> None:
+async def test_members_and_metrics_report_versions(node: Node) -> None:
     first, *others = node.replica.state.members
     node.replica.state = node.replica.state._replace(
         members=(first._replace(version="0.2.0", level=1), *others)
     )
     _, members = await ask(node, "GET", "/v1/agent/members")
     assert members[0]["Tags"]["kvnode_version"] == "0.2.0"
-    assert members[0]["Tags"]["build"] == "1.22.0:", "clients of Consul's read this one"
+    assert members[0]["Tags"]["build"] == "1.22.0:", "Consul's clients read this tag"
     assert "kvnode_version" not in members[1]["Tags"]
     metrics = (await node.wire("GET", "/metrics")).body.decode()
     assert 'kvnode_member_feature_level{member="kvnode-0",version="0.2.0"} 1.0' in metrics

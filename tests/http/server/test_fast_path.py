@@ -1,4 +1,4 @@
-"""The lean shell, byte by byte over real sockets."""
+"""Byte-level tests of the fast path over real sockets."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def until_closed(reader: asyncio.StreamReader) -> bytes:
         return b""
 
 
-async def test_kv_requests_take_the_lean_path_and_others_do_not(node: Node) -> None:
+async def test_only_kv_requests_use_the_fast_path(node: Node) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1") + request("GET", "/kv/a"), 2)
     assert node.server.recorder.fast == 2
     await talk(node, request("GET", "/v1/status/leader"))
@@ -65,7 +65,7 @@ CHUNKED = (
         ([CHUNKED], {}, False),
     ],
 )
-async def test_a_connection_comes_back_for_keys_if_it_is_known_where_requests_end(
+async def test_connection_returns_to_the_fast_path_if_request_boundaries_are_known(
     start: Start, pieces: list[bytes], settings: dict, comes_back: bool
 ) -> None:
     node = await start(**settings)
@@ -86,7 +86,7 @@ async def test_a_connection_comes_back_for_keys_if_it_is_known_where_requests_en
     assert (await talk(node, request("GET", "/kv/a")))[0].body == b"2"
 
 
-async def test_what_looks_like_a_request_inside_a_head_or_a_body_is_none(node: Node) -> None:
+async def test_request_line_inside_headers_or_a_body_is_not_executed(node: Node) -> None:
     inner = request("PUT", "/v1/kv/a", b"1")
     for before in (request("PUT", "/v1/event/fire/e", inner)[: -len(inner)], STATUS[:-2] + b"X: "):
         reader, writer = await node.connect()
@@ -101,7 +101,7 @@ async def test_what_looks_like_a_request_inside_a_head_or_a_body_is_none(node: N
     assert (await talk(node, request("GET", "/kv/a")))[0].status == 404
 
 
-async def test_one_read_of_a_turn_is_answered_at_once_where_the_replica_allows_it(
+async def test_first_read_of_an_iteration_is_served_synchronously_if_possible(
     node: Node,
 ) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1"))
@@ -111,7 +111,7 @@ async def test_one_read_of_a_turn_is_answered_at_once_where_the_replica_allows_i
     assert len(node.replica.reads) == 2
 
 
-async def test_liveness_is_told_on_the_lean_path_however_full_the_node_is(start: Start) -> None:
+async def test_liveness_is_served_on_the_fast_path_even_under_overload(start: Start) -> None:
     lean, full = await start(), await start(fast_path=False)
     lean.server.gate.body_bytes = lean.server.gate.bytes_max
     ours, theirs = [(await talk(node, request("GET", "/health/live")))[0] for node in (lean, full)]
@@ -120,7 +120,7 @@ async def test_liveness_is_told_on_the_lean_path_however_full_the_node_is(start:
     assert (lean.server.recorder.fast, lean.server.gate.requests) == (1, 0)
 
 
-async def test_the_lean_path_can_be_turned_off(start: Start) -> None:
+async def test_fast_path_can_be_disabled(start: Start) -> None:
     node = await start(fast_path=False)
     assert (await talk(node, request("PUT", "/v1/kv/a", b"1")))[0].body == b"true"
     assert node.server.recorder.fast == 0
@@ -172,8 +172,8 @@ async def test_pipelined_requests_are_answered_in_order(node: Node) -> None:
     assert [answer.body for answer in answers[1::2]] == [b"%d" % i for i in range(50)]
 
 
-async def test_a_write_holds_up_what_was_pipelined_behind_it(node: Node) -> None:
-    """RFC 9112 §9.3.2: only safe methods may run side by side."""
+async def test_write_blocks_the_requests_pipelined_after_it(node: Node) -> None:
+    """Only safe methods may be processed in parallel (RFC 9112 §9.3.2)."""
     node.replica.held = []
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1") + request("GET", "/v1/kv/a?raw"))
@@ -186,7 +186,7 @@ async def test_a_write_holds_up_what_was_pipelined_behind_it(node: Node) -> None
     writer.close()
 
 
-async def test_reads_run_side_by_side_and_leave_in_order(node: Node) -> None:
+async def test_pipelined_reads_run_concurrently_and_respond_in_order(node: Node) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1") + request("PUT", "/v1/kv/b", b"2"), 2)
     node.replica.held = []
     reader, writer = await node.connect()
@@ -202,8 +202,8 @@ async def test_reads_run_side_by_side_and_leave_in_order(node: Node) -> None:
     writer.close()
 
 
-async def test_pipelining_is_bounded(start: Start) -> None:
-    """RC-67: the rest waits in the buffer and then in the socket."""
+async def test_pipelining_is_limited(start: Start) -> None:
+    """Further requests wait in the buffer and then in the socket (RC-67)."""
     node = await start(pipeline_max=4)
     node.replica.held = []
     reader, writer = await node.connect()
@@ -217,8 +217,8 @@ async def test_pipelining_is_bounded(start: Start) -> None:
     writer.close()
 
 
-async def test_waiting_requests_stop_the_reading(start: Start) -> None:
-    """RC-67: a client cannot pile up bytes behind a request in progress."""
+async def test_reading_pauses_while_requests_are_queued(start: Start) -> None:
+    """A client cannot make the node buffer unlimited bytes behind a request in progress (RC-67)."""
     node = await start()
     node.replica.held = []
     reader, writer = await node.connect()
@@ -233,8 +233,8 @@ async def test_waiting_requests_stop_the_reading(start: Start) -> None:
     writer.close()
 
 
-async def test_an_odd_request_takes_the_connection_to_the_full_shell(node: Node) -> None:
-    """Also in the middle of a pipeline, with every byte behind it."""
+async def test_other_request_hands_the_connection_to_aiohttp(node: Node) -> None:
+    """The handover also works in the middle of a pipeline, and includes all later bytes."""
     data = (
         request("PUT", "/v1/kv/a", b"1")
         + request("GET", "/v1/status/leader")
@@ -248,7 +248,7 @@ async def test_an_odd_request_takes_the_connection_to_the_full_shell(node: Node)
 
 
 @pytest.mark.parametrize("at", [1, 4, 5, 12, 30])
-async def test_an_odd_request_may_arrive_split(node: Node, at: int) -> None:
+async def test_request_for_aiohttp_may_arrive_split(node: Node, at: int) -> None:
     reader, writer = await node.connect()
     message = request("GET", "/v1/status/leader")
     writer.write(message[:at])
@@ -259,7 +259,7 @@ async def test_an_odd_request_may_arrive_split(node: Node, at: int) -> None:
     writer.close()
 
 
-async def test_an_odd_request_waits_for_the_answers_before_it(node: Node) -> None:
+async def test_handover_waits_for_earlier_responses(node: Node) -> None:
     node.replica.held = []
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1") + request("GET", "/v1/status/leader"))
@@ -297,8 +297,8 @@ async def test_connection_close_is_honoured(node: Node) -> None:
     writer.close()
 
 
-async def test_a_client_may_close_its_side_after_asking(node: Node) -> None:
-    """``printf … | nc`` does."""
+async def test_half_closed_client_gets_its_responses(node: Node) -> None:
+    """``printf … | nc`` half-closes the connection after sending."""
     node.replica.held = []
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1") + request("GET", "/v1/kv/a?raw"))
@@ -311,8 +311,7 @@ async def test_a_client_may_close_its_side_after_asking(node: Node) -> None:
     writer.close()
 
 
-async def test_a_client_that_hangs_up_does_not_undo_its_write(node: Node) -> None:
-    """It cancels its waiting, not its proposal."""
+async def test_disconnect_does_not_cancel_a_write(node: Node) -> None:
     node.replica.held = []
     _, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1"))
@@ -325,7 +324,7 @@ async def test_a_client_that_hangs_up_does_not_undo_its_write(node: Node) -> Non
     await until(lambda: not node.server.gate.connections)
 
 
-# --- heads ----------------------------------------------------------------------------------
+# --- parsing --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -346,14 +345,14 @@ async def test_a_malformed_request_stores_nothing(node: Node, data: bytes) -> No
     writer.write(data)
     writer.write_eof()
     raw = await until_closed(reader)
-    # A line without a version is HTTP/0.9's, and answered as such.
+    # A request line without a version is HTTP/0.9, and so is the response.
     assert raw == b"" or raw.startswith((b"HTTP/1.1 400", b"HTTP/1.0 400", b"HTTP/0.9 400"))
     writer.close()
     assert node.replica.commands == []
 
 
-async def test_a_length_and_chunks_together_are_refused(node: Node) -> None:
-    """RFC 9112 §6.1: the classic of request smuggling; here the chunks count or it is refused."""
+async def test_content_length_with_chunked_encoding_is_rejected(node: Node) -> None:
+    """This combination is the classic request-smuggling vector (RFC 9112 §6.1)."""
     data = (
         b"PUT /v1/kv/a HTTP/1.1\r\n"
         + HOST
@@ -387,10 +386,10 @@ async def test_a_body_shorter_than_announced_stores_nothing(node: Node) -> None:
         assert node.replica.commands == []
 
 
-# --- bounds ---------------------------------------------------------------------------------
+# --- limits ---------------------------------------------------------------------------------
 
 
-async def test_a_long_url_is_414_and_a_long_head_431(start: Start) -> None:
+async def test_long_url_is_414_and_long_headers_are_431(start: Start) -> None:
     node = await start(url_bytes_max=1000, header_bytes_max=2000)
     url = request("GET", "/v1/kv/" + "a" * 1000)
     head = request("GET", "/v1/kv/a", extra=b"X: " + b"y" * 2000 + b"\r\n")
@@ -408,19 +407,19 @@ async def test_a_long_url_is_414_and_a_long_head_431(start: Start) -> None:
 async def test_the_request_line_and_the_header_lines_each_have_their_own_limit(
     start: Start, cut: int, fast_path: bool
 ) -> None:
-    """Whichever shell has the connection, and wherever the bytes are divided."""
+    """This holds on both servers, and wherever the bytes are split."""
     node = await start(url_bytes_max=3000, header_bytes_max=2000, fast_path=fast_path)
     line = b"GET /v1/kv/a?x=".ljust(2991, b"x") + b" HTTP/1.1"
     data = line + b"\r\nHost: x\r\nX: ".ljust(2000, b"y") + b"\r\n\r\n"
     reader, writer = await node.connect()
     writer.write(data[:cut])
-    await talk(node, request("GET", "/health/live"))  # by then the first part was read
+    await talk(node, request("GET", "/health/live"))  # ensures that the first part has been read
     writer.write(data[cut:])
     assert (await read_answer(reader)).status == 404
 
 
-async def test_a_slow_head_is_cut(start: Start) -> None:
-    """Slowloris: the time counts from the first byte, later bytes do not extend it."""
+async def test_slow_headers_time_out(start: Start) -> None:
+    """Against Slowloris, the timeout counts from the first byte, and later bytes do not extend it."""
     node = await start(receive_timeout_s=0.3)
     reader, writer = await node.connect()
     message = request("GET", "/v1/kv/abcdefgh")
@@ -438,7 +437,7 @@ async def test_a_slow_head_is_cut(start: Start) -> None:
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_a_slow_body_is_cut_and_nothing_stored(start: Start, fast_path: bool) -> None:
+async def test_slow_body_times_out_and_stores_nothing(start: Start, fast_path: bool) -> None:
     node = await start(receive_timeout_s=0.2, fast_path=fast_path)
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"123")[:-1])
@@ -465,7 +464,7 @@ async def test_a_request_in_progress_is_not_idle(start: Start) -> None:
     writer.close()
 
 
-async def test_a_client_that_takes_nothing_is_cut(start: Start) -> None:
+async def test_client_that_does_not_read_is_disconnected(start: Start) -> None:
     node = await start(write_timeout_s=0.2)
     value = b"x" * 500_000
     await talk(node, request("PUT", "/v1/kv/a", value))
@@ -473,13 +472,13 @@ async def test_a_client_that_takes_nothing_is_cut(start: Start) -> None:
     writer.transport.pause_reading()  # type: ignore[attr-defined]
     writer.write(request("GET", "/v1/kv/a?raw") * 100)
     await until(lambda: not node.server.gate.connections)
-    assert len(node.replica.reads) < 100, "reading more while nobody takes the answers"
+    assert len(node.replica.reads) < 100, "the server kept starting requests for a stalled client"
     writer.close()
     del reader
 
 
-async def test_connections_above_the_bound_hear_so(start: Start) -> None:
-    """RC-67: 500 under /v1, 429 elsewhere; those below the bound go on."""
+async def test_connections_above_the_limit_get_an_error(start: Start) -> None:
+    """The status is 500 under /v1 and 429 elsewhere. Existing connections keep working (RC-67)."""
     node = await start(http_connections_max=2)
     kept = [await node.connect() for _ in range(2)]
     for path, status in (("/v1/kv/a", 500), ("/kv/a", 429), ("/pods", 429)):
@@ -499,7 +498,7 @@ async def test_connections_above_the_bound_hear_so(start: Start) -> None:
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_requests_above_the_bound_hear_so(start: Start, fast_path: bool) -> None:
+async def test_requests_above_the_limit_get_an_error(start: Start, fast_path: bool) -> None:
     node = await start(requests_max=1, fast_path=fast_path)
     node.replica.held = []
     _, first = await node.connect()
@@ -514,8 +513,8 @@ async def test_requests_above_the_bound_hear_so(start: Start, fast_path: bool) -
     first.close()
 
 
-async def test_bytes_above_the_bound_are_refused(start: Start) -> None:
-    """RC-67: count and bytes."""
+async def test_buffered_bytes_above_the_limit_are_rejected(start: Start) -> None:
+    """Requests are limited by size as well as by count (RC-67)."""
     node = await start(pending_bytes_max=100_000)
     node.replica.held = []
     _, first = await node.connect()
@@ -533,8 +532,8 @@ async def test_bytes_above_the_bound_are_refused(start: Start) -> None:
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_close_finishes_what_is_in_progress(start: Start, fast_path: bool) -> None:
-    """RC-57."""
+async def test_close_finishes_requests_in_progress(start: Start, fast_path: bool) -> None:
+    """Shutdown is graceful (RC-57)."""
     node = await start(fast_path=fast_path)
     idle_reader, idle_writer = await node.connect()
     node.replica.held = []
@@ -553,7 +552,7 @@ async def test_close_finishes_what_is_in_progress(start: Start, fast_path: bool)
 
 
 @pytest.mark.slow
-async def test_close_does_not_wait_for_ever(start: Start) -> None:
+async def test_close_aborts_requests_after_the_timeout(start: Start) -> None:
     node = await start()
     node.replica.held = []
     reader, writer = await node.connect()

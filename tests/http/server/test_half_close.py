@@ -1,4 +1,4 @@
-"""A client that closes its side after asking, as ``printf … | nc`` does, is answered at any moment."""
+"""A client that half-closes after its request, as ``printf … | nc`` does, always gets a response."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ BLOCKING = [
 @pytest.mark.parametrize(("method", "target", "body"), QUICK + BLOCKING)
 @pytest.mark.parametrize("requests", [1, 2])
 @pytest.mark.usefixtures("company")
-async def test_it_is_answered_in_whatever_turn_that_arrives(
+async def test_response_is_sent_whenever_the_half_close_arrives(
     start: Start, fast_path: bool, method: str, target: str, body: bytes, requests: int
 ) -> None:
     node = await start(fast_path=fast_path)
@@ -49,7 +49,7 @@ async def test_it_is_answered_in_whatever_turn_that_arrives(
 
 @pytest.mark.parametrize("fast_path", [True, False], ids=["fast", "aiohttp"])
 @pytest.mark.parametrize("target", ["/v1/kv/a", "/v1/txn"])
-async def test_a_body_that_ends_too_early_ends_its_connection(
+async def test_truncated_body_closes_the_connection(
     start: Start, fast_path: bool, target: str
 ) -> None:
     node = await start(fast_path=fast_path)

@@ -1,4 +1,4 @@
-"""Header lines are read only when they cannot be misread."""
+"""Tests of the fast path's strict header parser."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ from kvnode.http.server.headers import Facts, read_block
         (b"Host: a\r\n: empty\r\n", None),
     ],
 )
-def test_only_heads_that_cannot_be_misread_are_read(block: bytes, facts: Facts | None) -> None:
-    """RFC 9112 §6, §11: request smuggling lives where two parsers disagree."""
+def test_only_unambiguous_headers_are_parsed(block: bytes, facts: Facts | None) -> None:
+    """Request smuggling exploits parsers that disagree (RFC 9112 §6 and §11)."""
     assert read_block(block) == facts
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_read_or_left_alone(block: bytes) -> None:
+def test_arbitrary_bytes_are_parsed_or_declined(block: bytes) -> None:
     facts = read_block(block)
     assert facts is None or block.endswith(b"\r\n")
 
 
-def test_long_blocks_are_read_too() -> None:
+def test_headers_too_long_for_the_cache_are_parsed() -> None:
     assert read_block(b"Host: a\r\nX: " + b"y" * 5000 + b"\r\n") == Facts(0, False)

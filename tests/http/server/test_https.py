@@ -1,4 +1,4 @@
-"""The HTTP port over TLS: both shells, clients' certificates, and who is turned away."""
+"""Tests of HTTPS on both servers, including client certificates."""
 
 import asyncio
 import contextlib
@@ -47,7 +47,7 @@ def client_context(files, own=None):
 
 
 class Secure:
-    """A server over TLS; ``contexts`` may be exchanged while it runs."""
+    """An HTTPS server whose ``contexts`` can be replaced while it runs."""
 
     def __init__(self, files, **settings):
         self.files = files
@@ -72,7 +72,7 @@ class Secure:
         await self.server.close()
 
     async def serial(self):
-        """The serial number of the certificate that is shown now."""
+        """Return the serial number of the certificate that the server presents."""
         context = client_context(self.files)
         _, writer = await asyncio.open_connection("127.0.0.1", self.server.port, ssl=context)
         shown = writer.get_extra_info("peercert")["serialNumber"]
@@ -95,7 +95,7 @@ async def ask(secure, method, path, own=None, **more):
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_keys_and_other_routes_over_tls(files, fast_path):
     async with Secure(files, fast_path=fast_path) as secure:
-        async with aiohttp.ClientSession() as session:  # one connection goes through both shells
+        async with aiohttp.ClientSession() as session:  # one connection uses both servers
             for _ in range(2):
                 for method, path, body in (
                     ("PUT", "/v1/kv/a", b"x" * 300_000),
@@ -112,7 +112,7 @@ async def test_keys_and_other_routes_over_tls(files, fast_path):
         assert secure.refused == []
 
 
-async def test_the_client_speaks_it(files):
+async def test_python_client_connects_over_tls(files):
     async with (
         Secure(files) as secure,
         KvnodeClient(secure.url, tls=ClientTls(ca_file=files.ca)) as client,
@@ -124,7 +124,7 @@ async def test_the_client_speaks_it(files):
     assert secure.refused == []
 
 
-async def test_a_client_without_the_ca_is_told_what_is_missing(files, tmp_path):
+async def test_client_error_explains_a_certificate_problem(files, tmp_path):
     other = Files(tmp_path / "other")
     other.issue("second")
     async with Secure(files) as secure:
@@ -148,13 +148,13 @@ async def test_a_client_without_the_ca_is_told_what_is_missing(files, tmp_path):
         {"key_file": "nowhere"},
     ],
 )
-def test_files_of_a_client_are_checked_at_once(tls):
+def test_client_validates_its_tls_files_on_creation(tls):
     with pytest.raises(BadRequest):
         KvnodeClient("https://127.0.0.1:1", tls=ClientTls(**tls))
 
 
-async def test_plain_http_is_told_so(files):
-    """As Consul's own server does."""
+async def test_plain_http_gets_an_explanatory_400(files):
+    """Consul's server sends the same response."""
     async with Secure(files) as secure:
         address = secure.url.removeprefix("https://")
         async with (
@@ -168,8 +168,8 @@ async def test_plain_http_is_told_so(files):
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_only_probes_get_through_without_a_certificate(files, alice, fast_path):
-    """The kubelet shows none, and must not be told that the node is dead."""
+async def test_only_probes_work_without_a_client_certificate(files, alice, fast_path):
+    """The kubelet presents no certificate, and its probes must not fail."""
     async with Secure(files, tls_verify_clients=True, fast_path=fast_path) as secure:
         for path in ("/health/live", "/health"):
             assert (await ask(secure, "GET", path))[0] == 200
@@ -187,8 +187,8 @@ async def test_only_probes_get_through_without_a_certificate(files, alice, fast_
         assert await ask(secure, "GET", "/v1/kv/a?raw", alice) == (200, b"x")
 
 
-async def test_no_way_leads_past_the_certificate(files, alice):
-    """Neither a path that only begins like a probe's, nor a connection that asked for a probe before."""
+async def test_client_certificate_check_cannot_be_bypassed(files, alice):
+    """Neither a path with a probe's prefix nor an earlier probe on the connection bypasses the check."""
     async with Secure(files, tls_verify_clients=True) as secure:
         reader, writer = await asyncio.open_connection(
             "127.0.0.1", secure.server.port, ssl=client_context(files)
@@ -204,7 +204,7 @@ async def test_no_way_leads_past_the_certificate(files, alice):
         writer.close()
 
 
-async def test_a_certificate_of_another_ca_is_none(files, tmp_path):
+async def test_certificate_of_another_ca_is_rejected(files, tmp_path):
     mallory = Files(tmp_path / "mallory")
     mallory.issue("second", hosts=(), server=False)
     async with Secure(files, tls_verify_clients=True) as secure:
@@ -213,7 +213,7 @@ async def test_a_certificate_of_another_ca_is_none(files, tmp_path):
         assert "certificate was refused" in secure.refused[0].reason
 
 
-async def test_a_new_certificate_is_shown_at_once(files):
+async def test_renewed_certificate_is_used_immediately(files):
     async with Secure(files) as secure, aiohttp.ClientSession() as session:
         url, context = secure.url + "/v1/status/leader", client_context(files)
         async with session.get(url, ssl=context) as response:
@@ -223,10 +223,10 @@ async def test_a_new_certificate_is_shown_at_once(files):
         secure.contexts = build(plan(files))
         assert await secure.serial() != before
         async with session.get(url, ssl=context) as response:
-            assert response.status == 200, "what stands goes on"
+            assert response.status == 200, "existing connections keep working"
 
 
-async def test_a_stop_ends_handshakes_and_requests(files):
+async def test_shutdown_ends_handshakes_and_requests(files):
     async with Secure(files) as secure:
         idle = await asyncio.open_connection("127.0.0.1", secure.server.port)
         await asyncio.sleep(0)
@@ -240,7 +240,7 @@ async def test_a_stop_ends_handshakes_and_requests(files):
             await writer.wait_closed()
 
 
-async def leaves_early(files, fast_path):
+async def disconnect_early(files, fast_path):
     async with Secure(files, fast_path=fast_path) as secure:
         for path in ("/v1/kv/a", "/v1/catalog/nodes"):
             _, writer = await asyncio.open_connection(
@@ -255,12 +255,10 @@ async def leaves_early(files, fast_path):
 @pytest.mark.usefixtures("hurried")
 @pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_a_client_that_leaves_before_its_answer_is_nothing_to_warn_of(
-    files, fast_path, loop, caplog
-):
-    """The loops warn of every protocol that wants to go on after the end of TLS."""
+def test_early_disconnect_logs_no_warning(files, fast_path, loop, caplog):
+    """The event loop warns if a protocol tries to keep a TLS connection open after EOF."""
     run = pytest.importorskip(loop).run
-    run(leaves_early(files, fast_path))
+    run(disconnect_early(files, fast_path))
     assert [record.getMessage() for record in caplog.records if record.name == "asyncio"] == []
 
 
@@ -278,17 +276,15 @@ UNANSWERED = [
     f"PUT /v1/kv/a HTTP/1.1\r\n{HEAD}9\r\n\r\nx",
     f"PUT /v1/txn HTTP/1.1\r\n{HEAD}9\r\n\r\n[]",
 ]
-"""What has no answer, or not yet, when its client closes its side."""
+"""Requests that get no response, or none yet, when the client half-closes."""
 
 
 @pytest.mark.parametrize("fast_path", [True, pytest.param(False, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("closing", CLOSINGS)
 @pytest.mark.usefixtures("company")
-def test_a_client_that_closed_its_side_is_answered(
-    files, alice, fast_path, loop, closing, monkeypatch
-):
-    """As without TLS; and nothing is kept for one that is gone."""
+def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, closing, monkeypatch):
+    """The behavior is the same as without TLS, and all resources are released afterwards."""
     monkeypatch.setattr(aiohttp_server, "LINGER_S", 0.1)
     monkeypatch.setattr(fast, "LINGER_S", 0.1)
 
@@ -316,7 +312,9 @@ def test_a_client_that_closed_its_side_is_answered(
 
 
 async def never_reads(files, fast_path):
-    """A client that asks again and again and takes no answer: bounded, and cut in time."""
+    """Check that a client that pipelines requests without reading uses limited memory and is
+    disconnected.
+    """
     async with Secure(files, write_timeout_s=0.4, fast_path=fast_path) as secure:
         assert (await ask(secure, "PUT", "/v1/kv/a", data=b"x" * 500_000))[0] == 200
         gate = secure.server.gate
@@ -338,19 +336,19 @@ async def never_reads(files, fast_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_who_takes_no_answers_is_cut(files, fast_path):
-    """RC-67: also the bytes that TLS holds are counted, and given back."""
+async def test_slow_reader_is_disconnected(files, fast_path):
+    """The bytes that the TLS layer buffers are counted and released too (RC-67)."""
     await never_reads(files, fast_path)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fast_path", [True, False])
-def test_who_takes_no_answers_is_cut_on_uvloop(files, fast_path):
+def test_slow_reader_is_disconnected_on_uvloop(files, fast_path):
     uvloop = pytest.importorskip("uvloop")
     uvloop.run(never_reads(files, fast_path))
 
 
-def test_the_same_on_uvloop(files, alice):
+def test_client_certificates_work_on_uvloop(files, alice):
     uvloop = pytest.importorskip("uvloop")
 
     async def scenario():
@@ -368,7 +366,7 @@ def test_the_same_on_uvloop(files, alice):
 
 
 def consul_binary() -> str:
-    """Consul's command line, where there is one: `benchmarks/get_consul.sh` fetches it."""
+    """Return the path of the Consul CLI, which ``benchmarks/get_consul.sh`` downloads."""
     cached = Path(__file__).parents[3] / ".cache/consul/root/usr/bin/consul"
     found = os.environ.get("CONSUL_BIN") or shutil.which("consul")
     if not found and not cached.exists():
@@ -377,7 +375,7 @@ def consul_binary() -> str:
 
 
 @pytest.mark.slow
-async def test_consuls_own_command_line_speaks_with_it(files, alice):
+async def test_consul_cli_works_over_tls(files, alice):
     binary = consul_binary()
 
     async def consul(secure, *words, **environment):

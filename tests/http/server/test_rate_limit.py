@@ -1,4 +1,4 @@
-"""Limits for each single client: others are not touched, and probes never."""
+"""Tests of per-client limits, which affect neither other clients nor probes."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def fast_path(request: pytest.FixtureRequest) -> bool:
     return bool(request.param)
 
 
-async def test_a_client_with_too_many_connections_hears_so(start: Start, fast_path: bool) -> None:
-    """Text and status are Consul's; a connection that ends makes room, in both shells."""
+async def test_client_with_too_many_connections_gets_429(start: Start, fast_path: bool) -> None:
+    """The message and status are Consul's. On both servers, closing a connection frees its slot."""
     node = await start(client_connections_max=2, fast_path=fast_path)
     kept = [await node.connect() for _ in range(2)]
     for _, writer in kept:
@@ -41,8 +41,8 @@ async def test_a_client_with_too_many_connections_hears_so(start: Start, fast_pa
     assert (await talk(node, request("GET", "/v1/kv/a")))[0].status == 404
 
 
-async def test_a_client_with_too_many_requests_hears_so(start: Start, fast_path: bool) -> None:
-    """Ten seconds' worth at once, as in Consul; reads and writes count apart."""
+async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: bool) -> None:
+    """As in Consul, the burst is ten seconds' worth, and reads and writes are counted separately."""
     node = await start(
         client_requests_mode="enforcing",
         client_writes_per_s=0.3,
@@ -55,11 +55,11 @@ async def test_a_client_with_too_many_requests_hears_so(start: Start, fast_path:
     assert [answer.status for answer in answers] == [200, 200, 200, 429]
     assert answers[-1].text == "rate limit exceeded, try again later or against a different server"
     assert answers[-1].headers["retry-after"] == "1"
-    if not fast_path:  # the body was not read, so the connection has ended
+    if not fast_path:  # the body was not read, so the connection was closed
         reader, writer = await node.connect()
         writer.write(request("GET", "/kv/a") * 2)
     assert [(await read_answer(reader)).status for _ in range(2)] == [200, 429]
-    assert len(node.replica.commands) == 3, "a refused write has no effect"
+    assert len(node.replica.commands) == 3, "a rejected write has no effect"
     for path in ("/health/live", "/health", "/metrics", "/v1/status/leader"):
         writer.write(request("GET", path))
         assert (await read_answer(reader)).status == 200, "probes have no limit"
@@ -67,7 +67,7 @@ async def test_a_client_with_too_many_requests_hears_so(start: Start, fast_path:
     writer.close()
 
 
-async def test_an_allowance_grows_again(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_token_bucket_refills(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await start(client_requests_mode="enforcing", client_reads_per_s=1.0)
     loop = asyncio.get_running_loop()
     asked = request("GET", "/kv/a")
@@ -84,8 +84,8 @@ async def test_a_permissive_limit_only_counts(start: Start) -> None:
     assert node.server.recorder.exceeded["read"] == 2
 
 
-async def test_each_token_has_a_limit_of_its_own(start: Start, fast_path: bool) -> None:
-    """Clients behind one proxy share an address; who invents tokens shares that address, too."""
+async def test_each_token_has_its_own_limit(start: Start, fast_path: bool) -> None:
+    """Clients behind a proxy share an address. Unknown tokens share the limit of their address."""
     node = await start(
         acl_enabled=True,
         acl_initial_management=MANAGEMENT,

@@ -1,4 +1,4 @@
-"""A node that is about to stop answers, and sends its clients elsewhere."""
+"""Tests of graceful shutdown: a draining node still responds, and then closes each connection."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.http.conftest import Node, Start
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/kv/a", "/v1/status/leader", "/health/live"])
-async def test_answers_end_their_connections(node: Node, path: str) -> None:
-    """A client that keeps its connection would go on asking a pod that no Service names any more."""
+async def test_draining_node_closes_connections_after_responding(node: Node, path: str) -> None:
+    """Otherwise a keep-alive client would keep using a pod that has left the Service."""
     reader, writer = await asyncio.open_connection("127.0.0.1", node.server.port)
     request = f"GET {path} HTTP/1.1\r\nHost: a\r\n\r\n".encode()
     writer.write(request)
@@ -31,7 +31,7 @@ async def test_answers_end_their_connections(node: Node, path: str) -> None:
     writer.close()
 
 
-async def test_a_request_that_is_under_way_at_the_end_is_answered(node: Node) -> None:
+async def test_request_in_flight_at_shutdown_is_served(node: Node) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", node.server.port)
     node.server.turn_away()
     closing = asyncio.create_task(node.server.close())
@@ -42,8 +42,10 @@ async def test_a_request_that_is_under_way_at_the_end_is_answered(node: Node) ->
     await closing
 
 
-async def ask_for_much(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, bytes]:
-    """Return a connection whose answer is longer than what the sockets hold, and the answer's body."""
+async def request_large_value(
+    node: Node,
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, bytes]:
+    """Return a connection whose response exceeds the socket buffers, and the expected body."""
     value = b"v" * 16_000_000
     node.replica.store.apply_batch([(10, KvSet(b"a", value))])
     client = socket.socket()
@@ -57,9 +59,9 @@ async def ask_for_much(node: Node) -> tuple[asyncio.StreamReader, asyncio.Stream
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_a_long_answer_is_sent_whole(start: Start, fast_path: bool) -> None:
+async def test_large_response_is_completed_at_shutdown(start: Start, fast_path: bool) -> None:
     node = await start(fast_path=fast_path)
-    reader, writer, value = await ask_for_much(node)
+    reader, writer, value = await request_large_value(node)
     closing = asyncio.create_task(node.server.close())
     assert await reader.read() == value
     writer.close()
@@ -68,9 +70,11 @@ async def test_a_long_answer_is_sent_whole(start: Start, fast_path: bool) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_nobody_waits_for_a_client_that_takes_nothing(start: Start, fast_path: bool) -> None:
+async def test_shutdown_does_not_wait_for_a_client_that_does_not_read(
+    start: Start, fast_path: bool
+) -> None:
     node = await start(fast_path=fast_path, shutdown_s=120.0)
-    _, writer, _ = await ask_for_much(node)
+    _, writer, _ = await request_large_value(node)
     async with asyncio.timeout(30):
         await node.server.close()
     writer.close()

@@ -1,4 +1,4 @@
-"""Answers in chunks and bodies in files: bounded, ended properly, cut when they cannot be."""
+"""Tests of chunked responses and spooled uploads: their limits, normal endings and aborts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.http.conftest import Node, Start
 
 
 class Source:
-    """A stream that a test drives and looks at."""
+    """A stream that a test controls and inspects."""
 
     def __init__(self) -> None:
         self.events: asyncio.Queue[bytes | Exception | None] = asyncio.Queue()
@@ -44,7 +44,7 @@ class Source:
 
 
 def serve(node: Node, *routes: Route) -> None:
-    """Put further routes into a running server."""
+    """Add routes to a running server."""
     node.server._app._router = Router((*node.server.router.routes, *routes))
 
 
@@ -86,7 +86,7 @@ async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: No
     assert node.server.recorder.counts["/flow", "GET", 200] == 1
 
 
-async def test_the_head_of_a_stream_comes_before_its_first_chunk(node: Node) -> None:
+async def test_stream_headers_are_sent_before_the_first_chunk(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
     reader, _ = await ask(node)
@@ -97,21 +97,21 @@ async def test_the_head_of_a_stream_comes_before_its_first_chunk(node: Node) -> 
 
 
 @pytest.mark.usefixtures("hurried")
-async def test_a_client_that_hangs_up_ends_the_stream(node: Node) -> None:
+async def test_disconnect_ends_the_stream(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
     _, writer = await ask(node)
     gate = node.server.gate
     await until(lambda: gate.streams == 1)
-    assert gate.requests == 0, "it takes no place among the requests"
+    assert gate.requests == 0, "an endless stream does not count as a request"
     writer.close()
     await until(lambda: source.ended == "cancelled")
     await until(lambda: gate.streams == 0)
     assert gate.requests == 0
 
 
-async def test_a_stream_that_fails_is_cut_and_not_ended(node: Node) -> None:
-    """The client must not take a half for the whole."""
+async def test_failing_stream_aborts_the_connection(node: Node) -> None:
+    """The client must not mistake a truncated response for a complete one."""
     source = Source()
     serve(node, stream_route(source, endless=False))
     reader, _ = await ask(node)
@@ -134,7 +134,7 @@ async def _read_all(reader: asyncio.StreamReader) -> bytes:
 
 
 @pytest.mark.parametrize("endless", [True, False])
-async def test_a_client_that_does_not_read_holds_one_chunk_and_is_cut(
+async def test_client_that_does_not_read_holds_one_chunk_and_is_disconnected(
     start: Start, endless: bool
 ) -> None:
     node = await start(write_timeout_s=0.4)
@@ -149,12 +149,12 @@ async def test_a_client_that_does_not_read_holds_one_chunk_and_is_cut(
     gate = node.server.gate
     await until(lambda: gate.answer_bytes > 0)
     await until(lambda: source.ended == "closed" and gate.connections == 0)
-    assert source.made < 60, "it went on without being read"
+    assert source.made < 60, "the stream ignored backpressure"
     assert (gate.answer_bytes, gate.requests, gate.streams) == (0, 0, 0)
     client.close()
 
 
-async def test_endless_streams_are_bounded(start: Start) -> None:
+async def test_number_of_endless_streams_is_limited(start: Start) -> None:
     node = await start(streams_max=1)
     source, second = Source(), Source()
     serve(node, stream_route(source, endless=True))
@@ -166,7 +166,7 @@ async def test_endless_streams_are_bounded(start: Start) -> None:
     assert second.made == 0
 
 
-async def test_closing_ends_an_endless_stream_properly_and_at_once(start: Start) -> None:
+async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: Start) -> None:
     node = await start(shutdown_s=60.0)
     source = Source()
     serve(node, stream_route(source, endless=True))
@@ -178,11 +178,11 @@ async def test_closing_ends_an_endless_stream_properly_and_at_once(start: Start)
     answer = await asyncio.wait_for(read_answer(reader), 5)
     assert answer.body == b"data: 1\n\n"
     await closing
-    assert asyncio.get_running_loop().time() - began < 15.0, "it waited for the grace to pass"
+    assert asyncio.get_running_loop().time() - began < 15.0, "shutdown waited for the grace period"
     assert source.ended == "cancelled"
 
 
-async def test_head_of_a_stream_sends_no_body(node: Node) -> None:
+async def test_head_request_for_a_stream_gets_no_body(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
     answer = await node.wire("HEAD", "/flow")
@@ -244,10 +244,10 @@ async def test_an_upload_arrives_whole(start: Start, size: int, tmp_path: Any) -
     assert (await put_chunked(node, pieces)).text == "stored"
     assert sink.bodies == [body, body]
     assert node.server.gate.body_bytes == 0
-    assert list((tmp_path / "spool").iterdir()) == [], "the files have no names"
+    assert list((tmp_path / "spool").iterdir()) == [], "spool files are anonymous"
 
 
-async def test_an_upload_above_the_limit_is_refused_announced_or_not(start: Start) -> None:
+async def test_oversized_upload_is_rejected_with_or_without_content_length(start: Start) -> None:
     node = await start(upload_bytes_max=2_000_000)
     sink = Sink()
     serve(node, sink.route())
@@ -259,7 +259,7 @@ async def test_an_upload_above_the_limit_is_refused_announced_or_not(start: Star
     assert node.server.gate.body_bytes == 0
 
 
-async def test_uploads_are_few_at_a_time(start: Start) -> None:
+async def test_concurrent_uploads_are_limited(start: Start) -> None:
     node = await start(uploads_max=1)
     sink = Sink()
     sink.hold = asyncio.Event()
@@ -274,7 +274,7 @@ async def test_uploads_are_few_at_a_time(start: Start) -> None:
     assert sink.bodies == [b"1"]
 
 
-async def test_an_upload_may_be_slow_but_must_not_stop(start: Start) -> None:
+async def test_slow_upload_continues_but_a_stalled_one_times_out(start: Start) -> None:
     node = await start(receive_timeout_s=0.3)
     sink = Sink()
     serve(node, sink.route())
@@ -282,13 +282,13 @@ async def test_an_upload_may_be_slow_but_must_not_stop(start: Start) -> None:
     writer.write(b"PUT /v1/sink HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
     for _ in range(6):
         writer.write(b"1\r\nx\r\n")
-        await asyncio.sleep(0.1)  # longer in all than one time-out
+        await asyncio.sleep(0.1)  # the total exceeds the timeout
     assert (await asyncio.wait_for(read_answer(reader), 5)).status == 408
     assert sink.bodies == []
 
 
-async def test_an_upload_leaves_the_last_space_alone(start: Start, tmp_path: Any) -> None:
-    """RC-70: the log needs it."""
+async def test_upload_does_not_use_the_reserved_free_space(start: Start, tmp_path: Any) -> None:
+    """The Raft log needs that space (RC-70)."""
     node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
     sink = Sink()
     serve(node, sink.route())
@@ -298,7 +298,7 @@ async def test_an_upload_leaves_the_last_space_alone(start: Start, tmp_path: Any
     assert sink.bodies == []
 
 
-async def test_a_client_that_hangs_up_during_an_upload_leaves_nothing(start: Start) -> None:
+async def test_disconnect_during_an_upload_releases_its_slot(start: Start) -> None:
     node = await start(uploads_max=1)
     sink = Sink()
     serve(node, sink.route())
