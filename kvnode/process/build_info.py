@@ -1,4 +1,4 @@
-"""How this kvnode was built."""
+"""Information about how this installation was built."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from pathlib import Path
 
 
 def is_compiled() -> bool:
-    """Whether the hot modules are compiled, as in a release, or interpreted, as in a checkout.
+    """Return whether the hot modules are compiled, as in a release, or interpreted, as in a checkout.
 
-    It looks for the file and does not import it: ``kvnode version`` should answer at once.
+    This checks for the extension file instead of importing it, so that ``kvnode version`` stays fast.
     """
-    core = Path(__file__).with_name("raft") / "core"
+    core = Path(__file__).parent.with_name("raft") / "core"
     return any(core.with_suffix(suffix).exists() for suffix in EXTENSION_SUFFIXES)
