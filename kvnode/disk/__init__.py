@@ -1,40 +1,42 @@
-"""Everything that is fsynced, and nothing else.
+"""Durable storage: the Raft log, the hard state, the node's identity, snapshots and the state engine.
 
-A node answers for what it said before it crashed: its votes, its entries, its identity. This package
-keeps those promises. It knows bytes, files and syncs; it does not know elections, keys or sockets.
+After a crash, a node must still honor its votes, its acknowledged entries and its identity. This
+package provides that guarantee. It deals with bytes, files and syncs, and knows nothing about
+elections, keys or sockets.
 
-Vocabulary:
+Terms:
 
-- *File system*: the seam ``files.FileSystem``. All code here writes through it, so that the simulator
-  can put a faulty disk below the very same code.
-- *Segment*: one preallocated file of the log. *Frame*: the unit of a sync inside it, one or more
-  entries with one checksum. *Seal*: the frame that closes a segment.
-- *Base*: where the log starts; a small file that also names the first segment that counts.
-- *Hard state*: term and vote, in two copies; with them the log's *synced end*.
-- *Journal*: log, base and hard state behind one queue. *Group commit*: calls that wait together share
-  one sync.
-- *At rest*: the synced end is noted. What is lost before it is damage, never torn.
-- *Torn*: written partly when the machine stopped, so never reported durable. *Damaged*: anything else
-  that is not what was written.
-- *Set aside*: the data of a removed or damaged incarnation, moved away and kept for a time.
-- *Mark*: the file that remembers damage which a running node came across (``quarantine``).
-- *Milestone*: a numbered row in the state engine, by which a hole in its past is noticed.
+- *File system*: the ``files.FileSystem`` interface. The journal and the identity are written through it, so
+  the simulator can run the same code on a faulty disk.
+- *Segment*: one preallocated log file. *Frame*: one or more entries with one checksum, written and synced
+  together. *Seal*: the frame that closes a segment.
+- *Base*: the position at which the log starts. It is stored in a small file that also names the first live
+  segment.
+- *Hard state*: the term and the vote, stored in two copies together with the log's *synced end*.
+- *Journal*: the log, the base and the hard state, accessed through one queue. *Group commit*: queued calls
+  share one sync.
+- *At rest*: the synced end has been recorded. Data missing before that position is corruption.
+- *Torn*: partly written when the machine stopped, and therefore never reported as durable. *Corrupt*:
+  different from what was written for any other reason.
+- *Quarantine*: the data of a removed or corrupt node is moved to a ``set-aside-*`` directory and kept there.
+- *Corruption marker*: the ``DAMAGED`` file, which records corruption that a running node found.
+- *Milestone*: a numbered row in the state engine, used to detect lost writes.
 
 Invariants:
 
-- What was reported durable is found again after any crash, or opening fails and says which file and
-  where. Nothing durable is ever dropped silently (RC-1, RC-2, RC-71).
+- Data that was reported as durable survives any crash. Otherwise, opening fails with an error that names the
+  file and the offset. Durable data is never dropped silently (RC-1, RC-2, RC-71).
 - Nothing is overwritten in place, except the two copies of the hard state, one after the other.
-- A frame is synced before the next one is written, so at most the last one can be torn (RC-71).
-- New files are whole and synced before they get their name (RC-9).
-- Replacing the base is the one step that makes ``compact`` and ``reset`` true (RC-37).
-- After the first error nothing more is written, and no sync is tried again (RC-8).
-- A missing or unreadable file is an error where data were, never an empty beginning (RC-50, RC-73).
-- What ``open`` returns is durable, also when the process before died between a write and its sync.
+- A frame is synced before the next one is written, so only the last frame can be torn (RC-71).
+- A new file is complete and synced before it gets its final name (RC-9).
+- ``compact`` and ``reset`` take effect atomically, when the base file is replaced (RC-37).
+- After the first error nothing more is written, and a failed sync is never retried (RC-8).
+- A missing or unreadable file is an error, and is never treated as an empty state (RC-50, RC-73).
+- Everything that ``open`` returns is durable, even if the previous process died between a write and its sync.
 
-What it does not do: it does not repair damage (a damaged node is rebuilt from its peers, and this
-package only moves its data out of the way; decision 0008), it does not
-cache entries (the core keeps them), and it does not decide what to compact or when.
+This package does not repair corruption: it only moves the data away, and the node is rebuilt from its
+peers (decision 0008). It does not cache entries, because the Raft core holds them, and it does not
+decide when to compact.
 
-``DESIGN.md`` beside this file has the formats and what every crash point leaves.
+``DESIGN.md`` in this directory describes the file formats and the state after a crash at each point.
 """

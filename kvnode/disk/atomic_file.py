@@ -1,7 +1,7 @@
-"""Small files that are replaced atomically (RC-9).
+"""Atomic replacement of small files (RC-9).
 
-A reader, and a crash at any point, see the old content or the new one, never a mixture: the new
-content is written beside the file, synced, renamed over it, and the directory is synced.
+The new content is written to a temporary file, synced and renamed, and then the directory is synced. A
+reader, or a process that starts after a crash, sees either the old or the new content.
 """
 
 from __future__ import annotations
@@ -10,15 +10,16 @@ from kvnode.disk.files import FileSystem
 from kvnode.errors import CorruptLog, DiskFull
 
 TEMPORARY = ".tmp"
-"""Ending of files that are not finished; whoever finds one at start removes it."""
+"""Suffix of unfinished files. A leftover file with this suffix is safe to remove."""
 
 
 def write_atomically(fs: FileSystem, directory: str, name: str, data: bytes) -> None:
-    """Replace ``directory/name`` by ``data``, durably.
+    """Durably replace ``directory/name`` with ``data``.
 
     Raises:
-        DiskFull: The old content is still there and the half-written copy was removed.
-        DiskFailed: Old or new content; a restart decides (RC-8).
+        DiskFull: The old content is intact, and the temporary file was removed.
+        DiskFailed: It is unknown until a restart whether the file has the old or the new content
+            (RC-8).
     """
     final = f"{directory}/{name}"
     temporary = final + TEMPORARY
@@ -41,7 +42,7 @@ def read_bounded(fs: FileSystem, path: str, bytes_max: int) -> bytes:
     """Return a file's content.
 
     Raises:
-        CorruptLog: It is longer than ``bytes_max``, which no such file of ours can be.
+        CorruptLog: The file is longer than ``bytes_max``.
     """
     file = fs.open(path)
     try:
@@ -49,5 +50,5 @@ def read_bounded(fs: FileSystem, path: str, bytes_max: int) -> bytes:
     finally:
         file.close()
     if len(data) > bytes_max:
-        raise CorruptLog(f"{path}: longer than {bytes_max} bytes, which this file cannot be")
+        raise CorruptLog(f"{path}: longer than the limit of {bytes_max} bytes")
     return data

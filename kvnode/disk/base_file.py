@@ -1,8 +1,8 @@
-"""The ``base`` file: where the log starts.
+"""The ``base`` file, which records where the log starts.
 
-It names the first entry's predecessor with the membership in force there, and the first segment that
-counts. Replacing this one file is what makes ``compact`` and ``reset`` atomic (RC-37): every segment
-below ``first_sequence`` is void from that moment, whether it could be removed yet or not.
+It holds the ID of the entry before the first one, the membership at that entry, and the first live
+segment. Replacing this file makes ``compact`` and ``reset`` atomic (RC-37): from then on, every segment
+below ``first_sequence`` is obsolete, even if it has not been deleted yet.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class BaseRecord(NamedTuple):
 
     base: LogBase
     first_sequence: int
-    """The first segment that counts; it exists, and those below are void."""
+    """The sequence number of the first live segment. That segment exists, and earlier ones are obsolete."""
 
 
 def encode_base(record: BaseRecord) -> bytes:
-    """The file's bytes; the checksum covers everything except itself."""
+    """Encode the base file. The checksum covers all other bytes."""
     membership = record.base.membership.encode()
     last = record.base.last
     fields = (record.first_sequence, last.index, last.term, len(membership))
@@ -43,10 +43,10 @@ def encode_base(record: BaseRecord) -> bytes:
 
 
 def decode_base(data: bytes, path: str) -> BaseRecord:
-    """Inverse of ``encode_base``.
+    """Decode the base file.
 
     Raises:
-        CorruptLog: Damaged in any way.
+        CorruptLog: The file is corrupt or has an unknown format.
     """
     if len(data) < _HEADER.size:
         raise CorruptLog(f"{path}: the file ends inside its header, at {len(data)} bytes")
@@ -54,7 +54,7 @@ def decode_base(data: bytes, path: str) -> BaseRecord:
     membership = data[_HEADER.size :]
     blank = _HEADER.pack(magic, version, 0, sequence, index, term, size) + membership
     if magic != _MAGIC or crc32(blank) != checksum or len(membership) != size:
-        raise CorruptLog(f"{path}: damaged, its checksum does not fit")
+        raise CorruptLog(f"{path}: corrupt (checksum mismatch)")
     if version != _FORMAT:
         raise CorruptLog(f"{path}: format {version}; this version reads {_FORMAT}")
     try:
@@ -70,10 +70,10 @@ def write_base(fs: FileSystem, directory: str, record: BaseRecord) -> None:
 
 
 def read_base(fs: FileSystem, directory: str) -> BaseRecord:
-    """Return the base.
+    """Read the base file.
 
     Raises:
-        CorruptLog: Missing, or damaged. A log directory never lacks it (RC-50).
+        CorruptLog: The file is missing or corrupt. Every log directory has one (RC-50).
     """
     path = f"{directory}/{BASE_NAME}"
     if not fs.exists(path):

@@ -1,15 +1,16 @@
 """The data directory of one node.
 
-LOCK            which process uses the directory
-identity.json   identity of this node
-raft/           the journal: log segments, base, hard state
-state/          the state engine's
+LOCK            identifies the process that uses the directory
+RESERVE         space that is released so that a node can start on a full disk
+identity.json   the identity of this node
+raft/           the journal: log segments, base and hard state
+state/          the state engine's files
 snapshots/      received snapshots
-spool/          where large requests wait, in files without names
+spool/          large request bodies, in unnamed temporary files
 configured-services.json
-                which registrations came from configuration files: ``agent.configured_services``
-DAMAGED         damage that was found while running; see ``quarantine``
-set-aside-…/    data of incarnations that were removed or damaged; never read again
+                the registrations that came from configuration files; see ``agent.configured_services``
+DAMAGED         records corruption that was found at run time; see ``quarantine``
+set-aside-…/    quarantined data of a removed or corrupt node; never read again
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class DataDir:
         opened: OpenedIdentity,
         warnings: list[str],
     ) -> None:
-        """Only for ``open``."""
+        """Use ``DataDir.open`` to create an instance."""
         self._fs = fs
         self._lock = lock
         self._identity = opened.identity
@@ -67,27 +68,28 @@ class DataDir:
         self.snapshots_path = f"{path}/snapshots"
         self.spool_path = f"{path}/spool"
         self.set_aside = opened.set_aside
-        """Where data of a removed incarnation was just moved; empty: there was none."""
+        """The directory to which this start moved the data of a removed node, or an empty string."""
         self.may_found = not has_set_aside(fs, path)
-        """Whether this node may found a cluster. Not where an earlier incarnation's data were set aside:
-        that one was a member of a cluster, which may still be found, and a new one would hide it."""
+        """Whether this node may bootstrap a cluster. False if the directory holds quarantined data: the
+        node was a member of a cluster that may still exist, and a new cluster would hide that one.
+        """
         self.warnings = warnings
-        """Sentences that the operator should see at start."""
+        """Warnings to log at startup."""
 
     @staticmethod
     def open(path: str, name: str, *, fs: FileSystem | None = None) -> DataDir:
-        """Lock the directory, read or make the node's identity and raise its boot number.
+        """Lock the directory, read or create the node's identity, and increment its boot number.
 
         Args:
-            path: The data directory; made, with its parents, when missing.
-            name: The node's name, as configured.
-            fs: For tests; the lock is always the real one.
+            path: The data directory. It is created, with its parents, if it is missing.
+            name: The node's configured name.
+            fs: Replaces the file system in tests. The lock always uses the real one.
 
         Raises:
-            DirectoryInUse: Another process has it.
-            ForeignDirectory: It is another node's, or of another format.
-            CorruptLog: It is damaged.
-            DiskFailed: It cannot be used; the text says what to do.
+            DirectoryInUse: Another process holds the lock.
+            ForeignDirectory: The directory belongs to another node or has an unknown format.
+            CorruptLog: The directory is corrupt.
+            DiskFailed: The directory is unusable. The message explains how to fix it.
         """
         path = os.path.abspath(path)
         files = OsFileSystem() if fs is None else fs
@@ -96,7 +98,7 @@ class DataDir:
         try:
             check_mark(files, path)
             warnings = _warnings(path, locked=lock.locked)
-            opened = _give_way(
+            opened = _using_reserve(
                 files, path, warnings, lambda: open_identity(files, path, name, _new_node_id)
             )
         except BaseException:
@@ -106,11 +108,11 @@ class DataDir:
 
     @staticmethod
     def set_damaged_aside(path: str, error: CorruptLog) -> str:
-        """Lock the directory and move its damaged data away; returns where to. See ``quarantine``.
+        """Lock the directory, quarantine its corrupt data, and return the quarantine directory.
 
         Raises:
-            DirectoryInUse: Another process has it.
-            DiskFailed: It was damaged before, or cannot be written.
+            DirectoryInUse: Another process holds the lock.
+            DiskFailed: Corrupt data is already quarantined there, or the directory is not writable.
         """
         path = os.path.abspath(path)
         lock = DirectoryLock.take(path)
@@ -120,31 +122,35 @@ class DataDir:
             lock.release()
 
     def mark_damaged(self, error: CorruptLog) -> None:
-        """Prevent this node from starting with this data again. Any thread; the node is about to stop."""
+        """Prevent the node from starting with this data again. Thread-safe; called just before the node
+        stops.
+        """
         with contextlib.suppress(KvnodeError):
             mark(self._fs, self.path, str(error))
 
     @property
     def record(self) -> IdentityRecord:
-        """Who this node is, as of ``open``."""
+        """The node's identity at the time of ``open``."""
         return self._identity.record
 
     def check_epoch(self) -> None:
-        """Raise ``DirectoryInUse`` when another process took the directory over. Any thread."""
+        """Raise ``DirectoryInUse`` if another process has taken over the directory. Thread-safe."""
         self._lock.check()
 
     @property
     def is_locked(self) -> bool:
-        """Whether the file system keeps other processes out; else ``watch_epoch`` is needed."""
+        """Whether a file lock protects the directory. If not, call ``watch_epoch`` periodically."""
         return self._lock.locked
 
     def watch_epoch(self) -> None:
-        """``check_epoch`` for a node that writes nothing just now. Any thread."""
+        """Like ``check_epoch``, but bypass the NFS client cache. Thread-safe; called periodically."""
         self._lock.check_anew()
 
     def open_journal(self) -> tuple[JournalCore, Recovered]:
-        """Open the journal; a node's first start makes it. Errors: see ``journal.open_journal``."""
-        found = _give_way(
+        """Open the journal, or create it on the first start. Raises the errors of
+        ``journal.open_journal``.
+        """
+        found = _using_reserve(
             self._fs,
             self.path,
             self.warnings,
@@ -160,24 +166,24 @@ class DataDir:
         return found
 
     def identity_store(self, worker: Worker) -> IdentityFile:
-        """The identity for the driver. Call once, after ``open_journal``."""
+        """Return the identity store for the replica. Call this once, after ``open_journal``."""
         return IdentityFile(self._fs, self.path, self._identity, worker)
 
     def free_bytes(self) -> int:
-        """Bytes that may still be written to the volume."""
+        """Return the free space on the volume, in bytes."""
         return self._fs.free_bytes(self.path)
 
     def close(self) -> None:
-        """Release the lock, after everything in the directory was closed. Idempotent."""
+        """Release the lock. Close everything in the directory first. Idempotent."""
         self._lock.release()
 
 
-def _give_way(fs: FileSystem, path: str, warnings: list[str], job: Callable[[], T]) -> T:
-    """Run a step of the start; when the disk is full, release the reserve and run it again.
+def _using_reserve(fs: FileSystem, path: str, warnings: list[str], job: Callable[[], T]) -> T:
+    """Run a startup step. If the disk is full, delete the reserve file and run the step again.
 
-    A start writes a little, so without this a full disk would be a crash loop (RC-70), and nobody
-    would be there to delete, compact or answer reads. Both jobs leave the old state when they fail
-    for want of space, so the second try is no second try of a failed sync (RC-8).
+    Startup writes a little data, so a full disk would otherwise cause a crash loop (RC-70), and the
+    node could not delete, compact or serve reads. Both steps leave the old state intact when they run
+    out of space, so this does not retry a failed sync (RC-8).
     """
     try:
         return job()
@@ -188,14 +194,16 @@ def _give_way(fs: FileSystem, path: str, warnings: list[str], job: Callable[[], 
         fs.unlink(reserve)
         fs.sync_dir(path)
         warnings.append(
-            f"{path}: the disk is full; the reserve of {RESERVE_BYTES >> 10} KiB was given up for "
-            f"this start. Free some space before the next one"
+            f"{path}: the disk is full; the reserve of {RESERVE_BYTES >> 10} KiB was released for "
+            f"this start. Free some space before the next start"
         )
         return job()
 
 
 def _make_reserve(fs: FileSystem, path: str) -> None:
-    """Create the reserve file while there is enough space. A partial one after a crash is good enough."""
+    """Create the reserve file if there is enough free space. A partial file left by a crash is good
+    enough.
+    """
     reserve = f"{path}/{RESERVE_NAME}"
     if fs.exists(reserve) or fs.free_bytes(path) < 4 * RESERVE_BYTES:
         return
@@ -209,25 +217,25 @@ def _make_reserve(fs: FileSystem, path: str) -> None:
 
 
 def _make_usable(path: str) -> None:
-    """Make the directory; errors tell the operator what to do."""
+    """Create the directory if necessary, and check that this process can write to it."""
     try:
         os.makedirs(path, mode=0o700, exist_ok=True)
     except FileExistsError as error:
         raise DiskFailed(f"the data directory {path} is a file, not a directory") from error
     except OSError as error:
         raise DiskFailed(
-            f"cannot make the data directory {path}: {error.strerror}. {_WHO_MAY}"
+            f"cannot create the data directory {path}: {error.strerror}. {_PERMISSION_ADVICE}"
         ) from error
     if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         found = os.stat(path)
         raise DiskFailed(
             f"the data directory {path} belongs to user {found.st_uid} and group {found.st_gid} with "
             f"mode {found.st_mode & 0o7777:04o}, and this process (user {os.geteuid()}, group "
-            f"{os.getegid()}) may not write there, or the volume is read-only. {_WHO_MAY}"
+            f"{os.getegid()}) cannot write to it, or the volume is read-only. {_PERMISSION_ADVICE}"
         ) from PermissionError(errno.EACCES, "no access")
 
 
-_WHO_MAY = (
+_PERMISSION_ADVICE = (
     "Make the directory writable for the user that kvnode runs as; in Kubernetes set "
     "securityContext.fsGroup of the pod to its group"
 )
@@ -239,30 +247,30 @@ def _warnings(path: str, *, locked: bool) -> list[str]:
     kind = _file_system_type(path)
     if kind.startswith(_NETWORK):
         warnings.append(
-            f"{path} is on a network file system ({kind}): its syncs and locks may promise more than "
-            f"they keep. Never let two nodes share a directory, and prefer a block volume"
+            f"{path} is on a network file system ({kind}): its syncs and locks may be unreliable. "
+            f"Never let two nodes share a directory, and prefer a block volume"
         )
     elif kind.startswith(_VOLATILE):
         warnings.append(
-            f"{path} is on {kind}: the data are gone when the container or the machine goes"
+            f"{path} is on {kind}: the data is lost when the container is removed or the machine restarts"
         )
     if not locked:
         warnings.append(
-            f"{path}: the file system has no locks. Never let two nodes share the directory: the one that "
-            f"started last keeps it, and the other notices within seconds"
+            f"{path}: the file system has no locks. Never let two nodes share the directory: the node that "
+            f"started last takes it over, and the other stops within seconds"
         )
     found = os.statvfs(path)
     volume = found.f_blocks * found.f_frsize
     if volume < VOLUME_BYTES_SMALL:
         warnings.append(
             f"{path} is on a volume of {volume / (1 << 20):.1f} MiB: the log is kept short, and "
-            f"writes will be refused when it is full"
+            f"writes will be rejected when the volume is full"
         )
     return warnings
 
 
 def _file_system_type(path: str) -> str:
-    """Type of the file system that holds ``path``, as the kernel calls it; empty: not known."""
+    """Return the kernel's name for the type of the file system at ``path``, or "" if it is unknown."""
     best, kind = "", ""
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:

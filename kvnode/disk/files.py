@@ -1,22 +1,21 @@
-"""The seam below everything that is fsynced: a small file system.
+"""A minimal file system interface, and its implementation on the operating system.
 
-All disk code goes through ``FileSystem`` and ``File``, so that the simulator can put a faulty disk
-(unsynced writes lost in any subset, torn records, EIO, a full disk, flipped bits) below the very same
-code. Paths are plain strings with ``/``; the caller joins them.
+The journal and the identity are written through ``FileSystem`` and ``File``, so the simulator can run
+the same code on a faulty disk (lost unsynced writes, torn records, EIO, a full disk, flipped bits).
+Paths are plain strings separated by ``/``.
 
-What a crash leaves, and what the code above may rely on:
+Callers may rely on this crash model:
 
-- Bytes written to a file are durable only after ``File.sync`` of that file. Before it, a crash keeps
-  any subset of the written 512-byte sectors, each old or new; the file's size may be old or new.
-- A name (create, rename, unlink, mkdir) is durable only after ``FileSystem.sync_dir`` of the
-  directory that holds it. Before it, a crash keeps any subset of the name changes, each whole.
-- ``rename`` is atomic: a reader, and a crash, see the old or the new file under the name.
-- A failed ``sync`` leaves the file in an unknown state. Nobody syncs again: the kernel marks pages
-  clean after a failed sync, so that a second one can "succeed" without the data (RC-8).
+- Data is durable only after ``File.sync``. An earlier crash leaves each written 512-byte sector with either
+  its old or its new content, and the file with either its old or its new size.
+- A directory change (create, rename, unlink, mkdir) is durable only after ``FileSystem.sync_dir`` on the
+  parent directory. An earlier crash preserves any subset of these changes, each of them completely.
+- ``rename`` is atomic: the name refers to either the old or the new file, even after a crash.
+- A failed ``sync`` leaves the file in an unknown state and must not be retried. The kernel marks pages as
+  clean after a failed sync, so a second sync can succeed without writing the data (RC-8).
 
-Foreign errors are translated here and nowhere else: every ``OSError`` becomes ``DiskFailed`` with the
-file's name and the system's text, and ``DiskFull`` when the disk has no space left (or a quota is
-used up).
+Every ``OSError`` is translated here to ``DiskFailed``, with the path and the system's message, or to
+``DiskFull`` if the disk or the quota is full.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from typing import Protocol
 from kvnode.errors import DiskFailed, DiskFull
 
 SECTOR = 512
-"""Bytes that a disk writes atomically; the unit in which a crash tears a write."""
+"""The number of bytes that a disk writes atomically. A crash tears a write at sector boundaries."""
 
 _ZEROS = bytes(1 << 20)
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -41,15 +40,17 @@ class File(Protocol):
 
     @property
     def path(self) -> str:
-        """The name it was opened with; for messages."""
+        """The path that the file was opened with, for error messages."""
         ...
 
     def pwrite(self, data: bytes, offset: int) -> None:
-        """Write all of ``data`` at ``offset``, growing the file if need be. Not durable yet."""
+        """Write all of ``data`` at ``offset``, extending the file if necessary. Not durable until
+        ``sync``.
+        """
         ...
 
     def pread(self, size: int, offset: int) -> bytes:
-        """Read ``size`` bytes at ``offset``; fewer only where the file ends."""
+        """Read ``size`` bytes at ``offset``. The result is shorter only at the end of the file."""
         ...
 
     def sync(self) -> None:
@@ -57,49 +58,49 @@ class File(Protocol):
         ...
 
     def truncate(self, size: int) -> None:
-        """Cut the file, or grow it with a hole. Not durable before ``sync``."""
+        """Shrink the file, or extend it with a hole. Not durable until ``sync``."""
         ...
 
     def preallocate(self, size: int) -> None:
-        """Grow the file to ``size`` bytes of zeros that own their blocks; never shrinks it.
+        """Extend the file to ``size`` bytes with allocated, zero-filled blocks. Never shrinks the file.
 
-        After ``sync`` a ``pwrite`` below ``size`` cannot fail for want of space.
+        After ``sync``, a ``pwrite`` below ``size`` cannot run out of space.
 
         Raises:
-            DiskFull: No space. The file may have grown partly.
+            DiskFull: The disk is full. The file may have been partly extended.
         """
         ...
 
     def size(self) -> int:
-        """Length in bytes."""
+        """Return the file's length in bytes."""
         ...
 
     def close(self) -> None:
-        """Release the file; does not sync. Idempotent."""
+        """Close the file without syncing it. Idempotent."""
         ...
 
 
 class FileSystem(Protocol):
-    """Names and files. Every method raises ``DiskFailed`` when the system refuses."""
+    """File and directory operations. Every method raises ``DiskFailed`` if the system call fails."""
 
     def create(self, path: str) -> File:
-        """Make a new, empty file. ``DiskFailed`` when the name exists."""
+        """Create an empty file. Raises ``DiskFailed`` if the path exists."""
         ...
 
     def open(self, path: str) -> File:
-        """Open an existing file. ``DiskFailed`` when there is none."""
+        """Open an existing file. Raises ``DiskFailed`` if it is missing."""
         ...
 
     def exists(self, path: str) -> bool:
-        """Is there a file or directory of this name? An unreadable parent is an error, not no."""
+        """Return whether a file or directory exists. An unreadable parent directory is an error."""
         ...
 
     def listdir(self, path: str) -> list[str]:
-        """Names in a directory, sorted."""
+        """Return the sorted names in a directory."""
         ...
 
     def mkdir(self, path: str) -> None:
-        """Make a directory; nothing when it exists already. Its parent must exist."""
+        """Create a directory unless it exists. Its parent must exist."""
         ...
 
     def rename(self, old: str, new: str) -> None:
@@ -107,20 +108,20 @@ class FileSystem(Protocol):
         ...
 
     def unlink(self, path: str) -> None:
-        """Remove a file; nothing when there is none."""
+        """Remove a file if it exists."""
         ...
 
     def sync_dir(self, path: str) -> None:
-        """Make the names in this directory durable."""
+        """Make the directory's entries durable."""
         ...
 
     def free_bytes(self, path: str) -> int:
-        """Bytes that may still be written to the file system that holds ``path``."""
+        """Return the free space, in bytes, of the file system that holds ``path``."""
         ...
 
 
-class _Doing:
-    """Translates an ``OSError`` of whatever is done inside; the only place that does."""
+class _TranslateErrors:
+    """Context manager that translates ``OSError`` to ``DiskFailed`` or ``DiskFull``."""
 
     __slots__ = ("_action", "_path")
 
@@ -138,23 +139,23 @@ class _Doing:
 
 
 class OsFile:
-    """``File`` over a file descriptor."""
+    """Implements ``File`` on a file descriptor."""
 
     __slots__ = ("_fd", "_path")
 
     def __init__(self, path: str, fd: int) -> None:
-        """Own ``fd``."""
+        """Take ownership of ``fd``."""
         self._path = path
         self._fd = fd
 
     @property
     def path(self) -> str:
-        """See ``File``."""
+        """The path that the file was opened with."""
         return self._path
 
     def pwrite(self, data: bytes, offset: int) -> None:
-        """See ``File``. The system may write less than asked: go on until all is written."""
-        with _Doing("write", self._path):
+        """Write all of ``data`` at ``offset``, continuing after short writes."""
+        with _TranslateErrors("write", self._path):
             written = os.pwrite(self._fd, data, offset)
             if written < len(data):
                 view = memoryview(data)
@@ -162,8 +163,8 @@ class OsFile:
                     written += os.pwrite(self._fd, view[written:], offset + written)
 
     def pread(self, size: int, offset: int) -> bytes:
-        """See ``File``."""
-        with _Doing("read", self._path):
+        """Read ``size`` bytes at ``offset``, continuing after short reads until the end of the file."""
+        with _TranslateErrors("read", self._path):
             data = os.pread(self._fd, size, offset)
             if len(data) == size:
                 return data
@@ -176,20 +177,20 @@ class OsFile:
             return b"".join(parts)
 
     def sync(self) -> None:
-        """See ``File``."""
-        with _Doing("sync", self._path):
+        """Make the file's data and size durable."""
+        with _TranslateErrors("sync", self._path):
             _sync_data(self._fd)
 
     def truncate(self, size: int) -> None:
-        """See ``File``."""
-        with _Doing("truncate", self._path):
+        """Set the file's size."""
+        with _TranslateErrors("truncate", self._path):
             os.ftruncate(self._fd, size)
 
     def preallocate(self, size: int) -> None:
-        """See ``File``.
+        """Extend the file to ``size`` bytes by writing zeros.
 
-        Writes real zeros. ``fallocate`` would be quicker here, but it leaves extents marked as
-        unwritten, and then each later sync has to commit the file system's journal as well.
+        ``fallocate`` would be faster here, but it marks extents as unwritten, so each later sync would
+        also have to commit the file system's journal.
         """
         at = self.size()
         while at < size:
@@ -198,38 +199,38 @@ class OsFile:
             at += step
 
     def size(self) -> int:
-        """See ``File``."""
-        with _Doing("stat", self._path):
+        """Return the file's length in bytes."""
+        with _TranslateErrors("stat", self._path):
             return os.fstat(self._fd).st_size
 
     def close(self) -> None:
-        """See ``File``."""
+        """Close the file without syncing it. Idempotent."""
         fd, self._fd = self._fd, -1
         if fd >= 0:
-            with _Doing("close", self._path):
+            with _TranslateErrors("close", self._path):
                 os.close(fd)
 
 
 class OsFileSystem:
-    """``FileSystem`` over the operating system."""
+    """Implements ``FileSystem`` with system calls."""
 
     __slots__ = ()
 
     def create(self, path: str) -> OsFile:
-        """See ``FileSystem``."""
+        """Create an empty file with mode 0600. Fails if the path exists."""
         return self._open(path, os.O_CREAT | os.O_EXCL, "create")
 
     def open(self, path: str) -> OsFile:
-        """See ``FileSystem``."""
+        """Open an existing file for reading and writing."""
         return self._open(path, 0, "open")
 
     def _open(self, path: str, flags: int, action: str) -> OsFile:
-        with _Doing(action, path):
+        with _TranslateErrors(action, path):
             return OsFile(path, os.open(path, os.O_RDWR | os.O_CLOEXEC | flags, 0o600))
 
     def exists(self, path: str) -> bool:
-        """See ``FileSystem``. Not ``os.path.exists``: that takes every error for "no" (RC-50)."""
-        with _Doing("look for", path):
+        """Return whether a path exists. Unlike ``os.path.exists``, this raises on other errors (RC-50)."""
+        with _TranslateErrors("stat", path):
             try:
                 os.stat(path)
             except FileNotFoundError:
@@ -237,28 +238,28 @@ class OsFileSystem:
         return True
 
     def listdir(self, path: str) -> list[str]:
-        """See ``FileSystem``."""
-        with _Doing("list", path):
+        """Return the sorted names in a directory."""
+        with _TranslateErrors("list", path):
             return sorted(os.listdir(path))
 
     def mkdir(self, path: str) -> None:
-        """See ``FileSystem``."""
-        with _Doing("make the directory", path), contextlib.suppress(FileExistsError):
+        """Create a directory with mode 0700 unless it exists."""
+        with _TranslateErrors("create the directory", path), contextlib.suppress(FileExistsError):
             os.mkdir(path, 0o700)
 
     def rename(self, old: str, new: str) -> None:
-        """See ``FileSystem``."""
-        with _Doing(f"rename {old} to", new):
+        """Rename a file or directory atomically."""
+        with _TranslateErrors(f"rename {old} to", new):
             os.rename(old, new)
 
     def unlink(self, path: str) -> None:
-        """See ``FileSystem``."""
-        with _Doing("remove", path), contextlib.suppress(FileNotFoundError):
+        """Remove a file if it exists."""
+        with _TranslateErrors("remove", path), contextlib.suppress(FileNotFoundError):
             os.unlink(path)
 
     def sync_dir(self, path: str) -> None:
-        """See ``FileSystem``."""
-        with _Doing("sync the directory", path):
+        """Make the directory's entries durable."""
+        with _TranslateErrors("sync the directory", path):
             fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
                 os.fsync(fd)
@@ -266,8 +267,8 @@ class OsFileSystem:
                 os.close(fd)
 
     def free_bytes(self, path: str) -> int:
-        """See ``FileSystem``. Counts what an unprivileged process may use."""
-        with _Doing("ask the free space of", path):
+        """Return the free space that an unprivileged process can use, in bytes."""
+        with _TranslateErrors("read the free space of", path):
             found = os.statvfs(path)
         return found.f_bavail * found.f_frsize
 
@@ -276,7 +277,7 @@ if sys.platform == "darwin":
     import fcntl
 
     def _sync_data(fd: int) -> None:
-        """``fsync`` on macOS stops at the drive's cache; only this reaches the platter."""
+        """Sync with ``F_FULLFSYNC``, because ``fsync`` on macOS does not flush the drive's cache."""
         fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
 
 else:

@@ -1,9 +1,8 @@
-"""The identity of this node: a small JSON file with a checksum, replaced atomically.
+"""The node's identity: a small JSON file with a checksum, replaced atomically.
 
-The file is the root of the data directory: as long as it exists the directory belongs to one
-incarnation of one node (RC-49), and the boot number in it rises at each start before anything else
-happens (RC-52). A file that cannot be read or is damaged is an error, never an empty directory
-(RC-50).
+While this file exists, the data directory belongs to one incarnation of one node (RC-49). Its boot
+number is incremented first thing at every start (RC-52). An unreadable or corrupt file is an error, and
+is never treated as an empty directory (RC-50).
 """
 
 from __future__ import annotations
@@ -25,18 +24,20 @@ from kvnode.text.decoding import trim
 IDENTITY_NAME = "identity.json"
 IDENTITY_BYTES_MAX = 1 << 20
 FORMAT = 1
-"""Version of the data directory as a whole."""
+"""The format version of the whole data directory."""
 FORMAT_LEVELLED = 2
-"""The same, of a higher feature level: version 0.1.0, which does not know of levels, refuses it."""
+"""The format above feature level 0. Version 0.1.0 does not know feature levels, and rejects this format."""
 FORMAT_RECOVERING = 3
 """The format while a disaster recovery is unfinished, so that earlier versions reject the directory too."""
 LEVELS = {"FORMAT_LEVELLED": 1, "FORMAT_RECOVERING": 2}
-"""See ``kvnode.feature_levels``."""
+"""The feature level that introduced each format; see ``kvnode.feature_levels``."""
 RUNS_KEPT = 16
-"""Number of past starts that are stored: after more without contact, an old copy goes unnoticed."""
+"""The number of past starts that are stored. After more starts than this without contact to a peer, a
+restored old copy of the directory is not detected.
+"""
 
 DATA_NAMES = ("raft", "state", "snapshots")
-"""What belongs to an incarnation, besides its identity."""
+"""The directories that belong to an incarnation, in addition to its identity file."""
 
 
 _FIELDS = {
@@ -55,25 +56,25 @@ class Identity(NamedTuple):
 
     record: IdentityRecord
     log_made: bool
-    """The journal's directory was made: from then on it must be there."""
+    """Whether the journal's directory has been created. If so, a missing directory is an error."""
     set_aside: bool
-    """The next start moves this incarnation's data away and begins as a new one (RC-51)."""
+    """Whether the next start quarantines this incarnation's data and creates a new identity (RC-51)."""
     recovery_index: int = 0
     """The log index that an unfinished disaster recovery jumps to; 0 if there is none."""
 
 
 class OpenedIdentity(NamedTuple):
-    """What ``open_identity`` found."""
+    """The result of ``open_identity``."""
 
     identity: Identity
     fresh: bool
     """The node has no journal yet."""
     set_aside: str
-    """Directory to which the data of a removed incarnation were just moved; empty: none were."""
+    """The directory to which the data of a removed incarnation was just moved, or an empty string."""
 
 
 def new_run() -> int:
-    """Draw a number for a process, see ``kvnode.ports.Hello``."""
+    """Return a random number that identifies this process; see ``kvnode.ports.Hello``."""
     return 1 + secrets.randbits(62)
 
 
@@ -84,19 +85,21 @@ def open_identity(
     new_node_id: Callable[[], str],
     new_run: Callable[[], int] = new_run,
 ) -> OpenedIdentity:
-    """Read who this node is and raise its boot number; make an identity in an empty directory.
+    """Read the node's identity and increment its boot number. In an empty directory, create an
+    identity.
 
     Args:
-        fs: Where the directory is.
-        directory: The data directory; it exists.
-        name: The node's configured name. A directory whose node is called so but for spaces or quotes
-            around it, which version 0.1.0 did not take off, keeps the name that its cluster knows.
-        new_node_id: Makes a never used id.
-        new_run: Draws a number for this process.
+        fs: The file system.
+        directory: The data directory, which must exist.
+        name: The node's configured name. Version 0.1.0 did not strip surrounding spaces or quotes. If
+            the stored name differs only in those, it is kept, because the cluster knows the node by it.
+        new_node_id: Returns an ID that has never been used.
+        new_run: Returns a random number that identifies this process.
 
     Raises:
-        ForeignDirectory: The directory is another node's, or of an unknown format or level.
-        CorruptLog: The identity is damaged, or missing beside data (RC-50).
+        ForeignDirectory: The directory belongs to another node, or has an unknown format or feature
+            level.
+        CorruptLog: The identity is corrupt, or it is missing although there is data (RC-50).
         RecoveryUnfinished: A disaster recovery was interrupted.
     """
     path = f"{directory}/{IDENTITY_NAME}"
@@ -115,7 +118,7 @@ def open_identity(
     elif trim(identity.record.name) != trim(name):
         raise ForeignDirectory(
             f"{directory} belongs to the node named {identity.record.name!r}, and this one is named "
-            f"{name!r}. Start it with that name, or give it a data directory of its own"
+            f"{name!r}. Start it with that name, or give it its own data directory"
         )
     record = identity.record
     runs = (new_run(), *record.runs)[:RUNS_KEPT]
@@ -126,11 +129,11 @@ def open_identity(
 
 
 def read_identity(fs: FileSystem, directory: str) -> Identity | None:
-    """Read the identity without changing anything; None: there is none.
+    """Read the identity without changing anything. Returns None if the file is missing.
 
     Raises:
-        CorruptLog: It is damaged.
-        ForeignDirectory: It is of an unknown format.
+        CorruptLog: The file is corrupt.
+        ForeignDirectory: The file has an unknown format.
     """
     path = f"{directory}/{IDENTITY_NAME}"
     return _read(fs, path) if fs.exists(path) else None
@@ -151,21 +154,23 @@ def _encode(identity: Identity) -> bytes:
     if identity.recovery_index:
         content |= {"format": FORMAT_RECOVERING, "recovery_index": identity.recovery_index}
     if not identity.record.promise_ms:
-        del content["promise_ms"]  # version 0.1.0 has none
+        del content["promise_ms"]  # version 0.1.0 does not have this field
     return (
         json.dumps({"identity": content, "crc32": _checksum(content)}, indent=2) + "\n"
     ).encode()
 
 
 def _checksum(content: Any) -> int:
-    """Of the content's one canonical spelling, so that people may indent the file as they like."""
+    """Return the CRC of the canonical JSON encoding, so that reformatting the file does not invalidate
+    it.
+    """
     return crc32(json.dumps(content, sort_keys=True, separators=(",", ":")).encode())
 
 
 def _read(fs: FileSystem, path: str) -> Identity:
     damaged = (
-        f"{path}: damaged, so it is not known which node this directory belongs to. Bring the volume "
-        f"back from a sound copy, or empty the directory to begin as a new node"
+        f"{path}: corrupt, so the node that owns this directory is unknown. Restore the volume "
+        f"from an intact copy, or empty the directory to start as a new node"
     )
     try:
         value = json.loads(read_bounded(fs, path, IDENTITY_BYTES_MAX))
@@ -211,7 +216,7 @@ def _read(fs: FileSystem, path: str) -> Identity:
 
 
 def _read_peers(rows: Any) -> tuple[PeerBoot, ...] | None:
-    """Read ``IdentityRecord.peers``, which the first builds did not write; None: it has another form."""
+    """Parse ``IdentityRecord.peers``, which early builds did not write. Returns None if it is malformed."""
     if not isinstance(rows, list):
         return None
     found = []
@@ -225,20 +230,20 @@ def _read_peers(rows: Any) -> tuple[PeerBoot, ...] | None:
 
 
 def _check_empty(fs: FileSystem, directory: str) -> None:
-    """Refuse data without an identity: it may belong to another node (RC-50)."""
+    """Reject data that has no identity file, because it may belong to another node (RC-50)."""
     found = [name for name in DATA_NAMES if fs.exists(f"{directory}/{name}")]
     if found:
         raise CorruptLog(
-            f"{directory}/{IDENTITY_NAME}: missing, but there is {', '.join(found)} beside it. Bring "
-            f"the file back, or move everything out of {directory} to begin as a new node"
+            f"{directory}/{IDENTITY_NAME}: missing, but the directory contains {', '.join(found)}. Restore "
+            f"the file, or move everything out of {directory} to start as a new node"
         )
 
 
 def move_data(fs: FileSystem, directory: str, target: str, *last: str) -> None:
-    """Move an incarnation's data out of the way; nothing is deleted (RC-51).
+    """Move an incarnation's data to ``target`` without deleting anything (RC-51).
 
-    The identity comes behind the data, and ``last`` at the end: whatever says that there is something to
-    move stays until all of it was, so that after a crash the next start completes the move.
+    The data is moved first, then the identity, then the files in ``last``. The file that requests the
+    move therefore stays until the end, and the next start completes a move that a crash interrupted.
     """
     fs.mkdir(target)
     fs.sync_dir(directory)

@@ -1,4 +1,4 @@
-"""The identity file while a node runs: every change is a job of the worker."""
+"""Updates the identity file of a running node on a worker thread."""
 
 from __future__ import annotations
 
@@ -12,49 +12,51 @@ from kvnode.ports import PeerBoot, Worker
 
 
 class IdentityFile:
-    """``kvnode.ports.IdentityStore`` over the identity file; the writing is a job of a ``Worker``."""
+    """Implements ``kvnode.ports.IdentityStore``. Each update is written by a ``Worker`` job."""
 
     def __init__(self, fs: FileSystem, directory: str, identity: Identity, worker: Worker) -> None:
-        """Keep ``identity``, which is what the file holds."""
+        """Start from ``identity``, the current content of the file."""
         self._fs = fs
         self._directory = directory
         self._worker = worker
         self._newest = identity
         self.record = identity.record
-        """See ``kvnode.ports.IdentityStore``."""
+        """The most recent durable identity."""
 
     def save(
         self, cluster_id: str, pledge: str, done: Callable[[KvnodeError | None], None]
     ) -> None:
-        """See ``kvnode.ports.IdentityStore``."""
+        """Durably store the cluster ID and the bootstrap pledge, then call ``done``."""
         old = self._newest.record
         assert old.cluster_id in ("", cluster_id), "a node never changes its cluster"
         record = old._replace(cluster_id=cluster_id, pledge=pledge)
         self._write(self._newest._replace(record=record), done)
 
     def set_aside(self, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``kvnode.ports.IdentityStore``."""
+        """Durably request that the next start quarantines this node's data, then call ``done``."""
         self._write(self._newest._replace(set_aside=True), done)
 
     def remember(
         self, peers: tuple[PeerBoot, ...], done: Callable[[KvnodeError | None], None]
     ) -> None:
-        """See ``kvnode.ports.IdentityStore``."""
+        """Durably store the known boot numbers of the peers, then call ``done``."""
         record = self._newest.record._replace(peers=peers)
         self._write(self._newest._replace(record=record), done)
 
     def raise_level(self, level: int, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``kvnode.ports.IdentityStore``."""
+        """Durably store a higher feature level, then call ``done``."""
         record = self._newest.record._replace(level=level)
         self._write(self._newest._replace(record=record), done)
 
     def promise(self, promise_ms: int, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``kvnode.ports.IdentityStore``."""
+        """Durably store ``IdentityRecord.promise_ms``, then call ``done``."""
         record = self._newest.record._replace(promise_ms=promise_ms)
         self._write(self._newest._replace(record=record), done)
 
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``kvnode.ports.IdentityStore``."""
+        """Write the corruption marker, unless another process has started on the directory, then call
+        ``done``.
+        """
         boot = self.record.boot
 
         def write_mark() -> None:

@@ -1,8 +1,8 @@
-"""The durable Raft state: log, base and hard state behind one queue.
+"""The durable Raft state (log, base and hard state), accessed through one queue.
 
-``JournalCore`` is synchronous: it executes a list of queued operations, with one sync for consecutive
-saves. ``ThreadJournal`` runs it on a thread of its own for an ``asyncio`` loop; the simulator runs
-the same core on virtual time.
+``JournalCore`` is synchronous: it executes a list of operations and combines consecutive saves into one
+write. ``ThreadJournal`` runs it on a dedicated thread for an ``asyncio`` loop. The simulator runs the
+same core in virtual time.
 """
 
 from __future__ import annotations
@@ -25,45 +25,47 @@ from kvnode.ports import JOURNAL_CALLS_MAX, LogBase, Recovered
 from kvnode.raft.types import ZERO, Entry, HardState, Membership
 
 REST_S = 1.0
-"""After so many seconds without a call the end of the log is noted. See ``JournalCore.rest``."""
+"""The idle time, in seconds, after which the log's synced end is recorded. See ``JournalCore.rest``."""
 SLOW_GROUP_S = 0.1
 """After a group that took this long, the spare segment is not extended until the journal is idle."""
 REST_FACTOR = 10
 REST_MAX_S = 10.0
-"""On a slow disk the journal is idle after ``REST_FACTOR`` times the last group's duration, at most this."""
+"""On a slow disk, the idle time is ``REST_FACTOR`` times the last group's duration, up to this limit."""
 
 
 class Save(NamedTuple):
-    """See ``kvnode.ports.Journal.save``."""
+    """A queued call of ``kvnode.ports.Journal.save``."""
 
     hard_state: HardState | None
     entries: Sequence[Entry]
 
 
 class Compact(NamedTuple):
-    """See ``kvnode.ports.Journal.compact``."""
+    """A queued call of ``kvnode.ports.Journal.compact``."""
 
     base: LogBase
 
 
 class Reset(NamedTuple):
-    """See ``kvnode.ports.Journal.reset``."""
+    """A queued call of ``kvnode.ports.Journal.reset``."""
 
     base: LogBase
 
 
 Operation = Save | Compact | Reset
 _Call = tuple[Operation, Callable[[KvnodeError | None], None]]
-"""An operation, and who is told of its end."""
+"""An operation and its completion callback."""
 
 
 def _no_check() -> None:
-    """Nothing to check."""
+    """Do nothing. This is the default ownership check."""
 
 
-class _Remembering:
-    """Whatever goes wrong inside is the journal's failure for good, a bug as well: the thread must live to
-    report it.
+class _RecordFailure:
+    """Context manager that records any exception as the journal's permanent failure.
+
+    Unexpected exceptions become ``InvariantBroken``, so that the journal thread survives to report
+    them.
     """
 
     __slots__ = ("_journal",)
@@ -78,7 +80,7 @@ class _Remembering:
         if isinstance(error, KvnodeError):
             self._journal.failure = error
         elif isinstance(error, Exception):
-            self._journal.failure = InvariantBroken(f"the journal broke: {error!r}")
+            self._journal.failure = InvariantBroken(f"unexpected error in the journal: {error!r}")
             raise self._journal.failure from error
 
 
@@ -86,47 +88,49 @@ class JournalCore:
     """Executes journal operations in order. Owned by one thread."""
 
     def __init__(self, log: RaftLog, hard_state: HardStateFile, check: Callable[[], None]) -> None:
-        """Only for ``open_journal``.
+        """Use ``open_journal`` to create an instance.
 
         Args:
             log: The open log.
-            hard_state: The open hard state.
-            check: Called before each group is written; raises when the directory is not ours any more.
+            hard_state: The open hard state file.
+            check: Called before each group is written. Raises if another process has taken over the
+                directory.
         """
         self._log = log
         self._hard_state = hard_state
         self._check = check
         self.failure: KvnodeError | None = None
-        """The first error. From then on nothing is written (RC-8)."""
-        self._remembering = _Remembering(self)
+        """The first error. Nothing is written after it (RC-8)."""
+        self._record_failure = _RecordFailure(self)
         self.spare_missing = False
-        """The last ``maintain`` found no space for the next segment: the disk is nearly full."""
+        """Whether the last ``maintain`` had no space for the next segment, so the disk is nearly full."""
 
     def run(self, operations: Sequence[Operation]) -> None:
-        """Execute operations in order; when it returns, all of them are durable.
+        """Execute operations in order. All of them are durable when this returns.
 
-        Consecutive saves are joined: the last hard state, then one frame with all entries.
+        Consecutive saves are combined: the last hard state is written, then one frame with all entries.
 
         Raises:
-            KvnodeError: An operation failed, and so will every later call, with the same error. What
-                became of the operations of this call is unknown until a restart reads it back.
+            KvnodeError: An operation failed. Every later call raises the same error. The outcome of
+                this call's operations is unknown until a restart reads the files.
         """
         if self.failure is not None:
             raise self.failure
-        with self._remembering:
+        with self._record_failure:
             self._run(operations)
 
     def maintain(self) -> bool:
-        """Do a piece of the work that nobody waits for: see ``RaftLog.prepare``. Never raises; the next
-        call does, if it fails.
+        """Do a few milliseconds of background work; see ``RaftLog.prepare``.
+
+        This never raises. A failure is raised by the next ``run``.
 
         Returns:
-            Whether there is more to do. A few milliseconds at most each time.
+            Whether there is more to do.
         """
         if self.failure is not None or not self._log.wants_spare:
             return False
         more = False
-        with contextlib.suppress(KvnodeError), self._remembering:
+        with contextlib.suppress(KvnodeError), self._record_failure:
             self._check()
             try:
                 more = self._log.prepare()
@@ -137,24 +141,25 @@ class JournalCore:
 
     @property
     def is_at_rest(self) -> bool:
-        """It is noted how far the log is synced, or can no longer be."""
+        """Whether ``rest`` has nothing to do: the synced end is recorded, or the journal has failed."""
         return self.failure is not None or self._hard_state.log_end == self._log.end
 
     def rest(self) -> None:
-        """Note durably how far the log is synced, for moments when nobody waits. Never raises; the next
-        call does, if it fails.
+        """Durably record the log's synced end. Call this when the journal is idle.
 
-        What a disk loses of that afterwards is damage to the next start. Without the note the newest
-        frames, turned to zeros, would look like writes that a crash had cut off (RC-71).
+        If the disk later loses data before that position, the next start reports corruption. Without
+        the record, zeroed final frames would look like writes that a crash interrupted (RC-71).
+
+        This never raises. A failure is raised by the next ``run``.
         """
         if self.is_at_rest:
             return
-        with contextlib.suppress(KvnodeError), self._remembering:
+        with contextlib.suppress(KvnodeError), self._record_failure:
             self._check()
             self._hard_state.save(self._hard_state.state, self._log.end)
 
     def close(self) -> None:
-        """Release the files, at rest. Everything that was reported durable is."""
+        """Record the synced end and close the files."""
         self.rest()
         self._log.close()
         self._hard_state.close()
@@ -180,7 +185,7 @@ class JournalCore:
                     self._check()
                     self._log.compact(operation.base)
                 case Reset():
-                    # Entries that still wait would be dropped by the reset, but the hard state counts.
+                    # The reset would drop the pending entries anyway, but the hard state must be saved.
                     self._save(hard_state, [])
                     hard_state, entries = None, []
                     self._check()
@@ -188,7 +193,9 @@ class JournalCore:
         self._save(hard_state, entries)
 
     def _save(self, hard_state: HardState | None, entries: list[Entry]) -> None:
-        """Write the hard state first: entries never have a term that the hard state has not seen."""
+        """Write the hard state before the entries, so that no entry has a higher term than the hard
+        state.
+        """
         if hard_state is None and not entries:
             return
         self._check()
@@ -197,14 +204,14 @@ class JournalCore:
         if entries:
             if entries[-1].term > self._hard_state.state.term:
                 raise InvariantBroken(
-                    f"entry {entries[-1].id} is of a later term than the hard state's "
+                    f"entry {entries[-1].id} has a higher term than the hard state's "
                     f"{self._hard_state.state.term}"
                 )
             self._log.append(entries)
 
 
 def _join(entries: list[Entry], more: Sequence[Entry]) -> None:
-    """Append entries that wait for the same sync; like in the log, a lower index cuts the rest off."""
+    """Append to the entries of the next sync. As in the log, an existing index truncates from there."""
     if not more:
         return
     if entries:
@@ -223,30 +230,31 @@ def open_journal(
     fresh: bool,
     check: Callable[[], None] = _no_check,
 ) -> tuple[JournalCore, Recovered]:
-    """Open the journal in ``directory``, making it when the node is new.
+    """Open the journal in ``directory``, or create it if the node is new.
 
-    A new journal is built beside its place and renamed whole, so that a journal that exists is a
-    whole one and whatever it lacks was lost.
+    A new journal is built in a temporary directory and then renamed. An existing journal was therefore
+    complete, and any missing file has been lost.
 
     Args:
-        fs: Where the directory is.
-        directory: Its path; its parent exists.
-        fresh: This node has never had a journal. False: a missing directory is an error (RC-50).
-        check: See ``JournalCore``.
+        fs: The file system.
+        directory: The journal's directory. Its parent must exist.
+        fresh: Whether this node has never had a journal. If False, a missing directory is an error
+            (RC-50).
+        check: Raises if another process has taken over the directory.
 
     Returns:
-        The journal, and what it holds; all of that is durable.
+        The journal and its contents, all of which are durable.
 
     Raises:
-        CorruptLog: Something is missing or damaged; the text names the file and the offset.
-        DiskFull: A new journal does not fit.
+        CorruptLog: Something is missing or corrupt. The message names the file and the offset.
+        DiskFull: There is no space for a new journal.
     """
     check()
     if not fs.exists(directory):
         if not fresh:
             raise CorruptLog(
-                f"{directory}: missing, but this node had a log there. Bring the volume back, or "
-                f"empty the whole data directory to begin as a new node"
+                f"{directory}: missing, but this node had a log there. Restore the volume, or "
+                f"empty the whole data directory to start as a new node"
             )
         _create(fs, directory)
     hard_state = HardStateFile.open(fs, directory)
@@ -262,7 +270,7 @@ def open_journal(
         hard_state.close()
         raise CorruptLog(
             f"{directory}/{HARD_STATE_NAME}: term {hard_state.state.term}, but the log is at "
-            f"{newest}: an old copy of the file?"
+            f"{newest}; the file may be an old copy"
         )
     core.rest()
     if core.failure is not None:
@@ -275,7 +283,7 @@ def _create(fs: FileSystem, directory: str) -> None:
     parent = directory.rpartition("/")[0]
     building = directory + TEMPORARY
     fs.mkdir(building)
-    for name in fs.listdir(building):  # left by a crash while building
+    for name in fs.listdir(building):  # left by a crash during an earlier attempt
         fs.unlink(f"{building}/{name}")
     RaftLog.create(fs, building, LogBase(ZERO, Membership()))
     HardStateFile.create(fs, building)
@@ -285,9 +293,10 @@ def _create(fs: FileSystem, directory: str) -> None:
 
 
 class ThreadJournal:
-    """``kvnode.ports.Journal`` on one dedicated thread.
+    """Implements ``kvnode.ports.Journal`` on a dedicated thread.
 
-    Called on the loop's thread only. Completions are called on the loop, in the order of the calls.
+    Call its methods only on the event loop's thread. Completion callbacks run on the loop, in call
+    order.
     """
 
     def __init__(
@@ -297,14 +306,15 @@ class ThreadJournal:
         *,
         operations_max: int = JOURNAL_CALLS_MAX,
     ) -> None:
-        """Take over ``core`` and start the thread. At most ``operations_max`` calls may wait; the driver
-        stops far below (RC-67).
+        """Take ownership of ``core`` and start the thread.
+
+        At most ``operations_max`` calls may be queued. The replica stays far below that limit (RC-67).
         """
         self._core = core
         self._loop = loop
         self._operations_max = operations_max
         self._queue: SimpleQueue[_Call | None] = SimpleQueue()
-        """For the thread; None ends it."""
+        """Calls for the journal thread. None stops the thread."""
         self._closing = False
         self._pending = 0
         self._on_thread = 0
@@ -318,29 +328,29 @@ class ThreadJournal:
         entries: Sequence[Entry],
         done: Callable[[KvnodeError | None], None],
     ) -> None:
-        """See ``kvnode.ports.Journal``."""
+        """Queue a write of the hard state and entries. ``done`` is called when they are durable."""
         if hard_state is None and not entries and not self._on_thread and self._failure is None:
-            # Only keeps the order, and nothing is ahead of it: the thread need not wake.
+            # An empty save only preserves ordering. Nothing is ahead of it, so skip the thread.
             self._pending += 1
             self._loop.call_soon(self._complete_one, done)
             return
         self._put(Save(hard_state, entries), done)
 
     def compact(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``kvnode.ports.Journal``."""
+        """Queue a compaction of the log up to ``base``."""
         self._put(Compact(base), done)
 
     def reset(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``kvnode.ports.Journal``."""
+        """Queue a reset, which drops all entries and restarts the log at ``base``."""
         self._put(Reset(base), done)
 
     def pending(self) -> int:
-        """See ``kvnode.ports.Journal``."""
+        """Return the number of calls that have not completed."""
         return self._pending
 
     @property
     def spare_missing(self) -> bool:
-        """The disk had no space left for the log's next segment."""
+        """Whether the disk had no space for the log's next segment."""
         return self._core.spare_missing
 
     @property
@@ -349,10 +359,10 @@ class ThreadJournal:
         return self._core.syncs
 
     def close(self) -> None:
-        """Finish what is queued, stop the thread and release the files. Idempotent.
+        """Finish the queued calls, stop the thread and close the files. Idempotent.
 
-        Blocks for the syncs that are still due. Completions not yet delivered still arrive, if the
-        loop goes on to run.
+        This blocks until the remaining syncs are done. Outstanding callbacks still run if the loop
+        keeps running.
         """
         if self._closing:
             return
@@ -367,7 +377,9 @@ class ThreadJournal:
             self._failure = DiskFailed("the journal was closed")
         if self._failure is None and self._queue.qsize() >= self._operations_max:
             # Dropping one call would break the order of all later ones.
-            self._failure = InvariantBroken(f"{self._queue.qsize()} calls wait for the journal")
+            self._failure = InvariantBroken(
+                f"{self._queue.qsize()} calls are queued for the journal"
+            )
         if self._closing:
             self._loop.call_soon(self._complete, [done], self._failure)
             return
@@ -387,10 +399,11 @@ class ThreadJournal:
             taken, closing = self._take(pause_s)
             if closing and not taken:
                 return
-            # Read only now: a failure on the loop's side holds for the calls that came after it.
+            # Read the failure only now, so that one raised on the loop applies to the calls queued
+            # after it.
             started, syncs = time.monotonic(), self._core.syncs
             failure = self._failure or self._execute(taken)
-            if taken and self._core.syncs > syncs:  # an empty save says nothing about the disk
+            if taken and self._core.syncs > syncs:  # an empty save does not measure the disk
                 took_s = time.monotonic() - started
             pause_s = max(REST_S, min(REST_FACTOR * took_s, REST_MAX_S)) if taken else None
             try:
@@ -398,16 +411,17 @@ class ThreadJournal:
                     self._complete_group, [done for _, done in taken], failure
                 )
             except RuntimeError:
-                return  # the loop was closed under us: nobody is left to be told
+                return  # the loop was closed, so no callback can run
             if taken and took_s >= SLOW_GROUP_S:
                 continue
-            # One piece after each group, and all of them while nobody waits.
+            # Do one piece of housekeeping after each group, and continue while the queue is empty.
             while failure is None and self._core.maintain() and self._queue.empty():
                 pass
 
     def _take(self, pause_s: float | None) -> tuple[list[_Call], bool]:
-        """Wait for calls; return all that are there by then, and whether the journal closes after them. When
-        none come for a while it is time to rest.
+        """Wait for calls. Return all queued calls, and whether the journal closes after them.
+
+        The list is empty if no call arrives within ``pause_s``.
         """
         queue = self._queue
         taken: list[_Call] = []
@@ -423,7 +437,7 @@ class ThreadJournal:
         return taken, True
 
     def _execute(self, taken: list[_Call]) -> KvnodeError | None:
-        """Return the error that this, or an earlier group, has ended in."""
+        """Execute a group, or ``rest`` if it is empty. Return the failure of this or an earlier group."""
         if not taken:
             self._core.rest()
             return self._core.failure

@@ -1,11 +1,12 @@
-"""One process per data directory (RC-52).
+"""Ensures that only one process uses a data directory (RC-52).
 
-Two guards. An exclusive ``flock``, held for the process's life, keeps an honest second process out.
-Where locks lie (some network file systems, a volume attached twice), the lock file also holds a line
-that each newcomer replaces; the process before it reads the line again before every group of writes,
-and every second where it knows that there are no locks, and stops when it is not its own. There a newcomer
-waits for so long before it touches anything else. What the second guard cannot close is the moment between a
-check and the write after it, for a process that stands still just then.
+There are two guards. The first is an exclusive ``flock``, held for the life of the process.
+
+The second covers unreliable locks (some network file systems, or a volume that is attached twice). Each
+new process replaces the owner line in the lock file. The previous process rereads the line before every
+group of writes, and stops if the line has changed. If the file system has no locks at all, it also
+rereads the line every second, and a new process waits ``GIVE_WAY_S`` before it touches anything else.
+This guard cannot stop a process that is paused between a check and the following write.
 """
 
 from __future__ import annotations
@@ -23,30 +24,30 @@ from kvnode.errors import DirectoryInUse, DiskFailed, KvnodeError
 LOCK_NAME = "LOCK"
 _BYTES = 512
 UNSUPPORTED = frozenset({errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP})
-"""What a file system says that has no locks."""
+"""The error numbers of a file system that does not support locks."""
 WATCH_S = 1.0
-"""Between two looks at the line where nothing else keeps a second process out."""
+"""The interval, in seconds, between checks of the owner line on a file system without locks."""
 GIVE_WAY_S = 3.0
-"""How long a newcomer waits there for the process before it."""
+"""How long a new process waits for the previous one to stop on a file system without locks, in seconds."""
 
 
 class DirectoryLock:
     """The lock on a data directory. ``check`` may be called from any thread."""
 
     def __init__(self, path: str, fd: int, line: bytes, *, locked: bool) -> None:
-        """Only for ``take``."""
+        """Use ``DirectoryLock.take`` to create an instance."""
         self._path = path
         self._fd = fd
         self._line = line
         self.locked = locked
-        """False: the file system has no locks, and only the epoch guards."""
+        """False if the file system has no locks, so that only the owner line protects the directory."""
 
     @staticmethod
     def take(directory: str) -> DirectoryLock:
-        """Lock a directory and raise its epoch.
+        """Lock a directory and increment its epoch.
 
         Raises:
-            DirectoryInUse: Another process holds it; its process id and host are in the text.
+            DirectoryInUse: Another process holds the lock. The message names its process ID and host.
             DiskFailed: The lock file cannot be written.
         """
         path = os.path.join(directory, LOCK_NAME)
@@ -58,7 +59,7 @@ class DirectoryLock:
             locked = _flock(fd, path)
             before = os.pread(fd, _BYTES, 0)
             epoch = _epoch(before) + 1
-            # The random part keeps two newcomers apart that raise the epoch at the same moment.
+            # The UUID distinguishes two processes that increment the epoch at the same time.
             line = f"epoch={epoch} pid={os.getpid()} host={socket.gethostname()} {uuid.uuid4()}\n"
             content = line.encode().ljust(_BYTES)[:_BYTES]
             os.pwrite(fd, content, 0)
@@ -80,15 +81,15 @@ class DirectoryLock:
         return lock
 
     def check(self) -> None:
-        """Make sure that nobody took the directory over; one small read.
+        """Check that this process still owns the directory. This costs one small read.
 
         Raises:
-            DirectoryInUse: Somebody did. This process must not write any more.
+            DirectoryInUse: Another process has taken it over. This process must stop writing.
         """
         self._check(self._fd)
 
     def check_anew(self) -> None:
-        """The same, and open the file for it: only then does NFS ask its server."""
+        """Like ``check``, but reopen the file, because only then does an NFS client contact its server."""
         try:
             fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
         except OSError as error:
@@ -107,7 +108,7 @@ class DirectoryLock:
             raise DirectoryInUse(f"{self._path}: {_owner(found)} took this data directory over")
 
     def release(self) -> None:
-        """Let the next process in. Idempotent."""
+        """Release the lock. Idempotent."""
         fd, self._fd = self._fd, -1
         if fd >= 0:
             os.close(fd)
@@ -119,7 +120,7 @@ def _flock(fd: int, path: str) -> bool:
     except BlockingIOError as error:
         raise DirectoryInUse(
             f"{os.path.dirname(path)} is in use by {_owner(os.pread(fd, _BYTES, 0))}. Stop that "
-            f"process first, or give this node a data directory of its own"
+            f"process first, or give this node its own data directory"
         ) from error
     except OSError as error:
         if error.errno not in UNSUPPORTED:
@@ -129,7 +130,7 @@ def _flock(fd: int, path: str) -> bool:
 
 
 def _owner(content: bytes) -> str:
-    """Who wrote the line, in words."""
+    """Describe the process that wrote an owner line, for error messages."""
     fields = dict(part.partition("=")[::2] for part in content.decode(errors="replace").split())
     if "pid" not in fields:
         return "another process"
@@ -137,7 +138,7 @@ def _owner(content: bytes) -> str:
 
 
 def _epoch(content: bytes) -> int:
-    """The epoch in a lock file; 0 in a new one, or when nobody can read it any more."""
+    """Return the epoch in a lock file, or 0 if the file is new or unreadable."""
     with contextlib.suppress(ValueError, IndexError):
         return int(content.split()[0].removeprefix(b"epoch="))
     return 0

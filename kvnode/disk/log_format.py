@@ -1,25 +1,25 @@
-"""Bytes of a log segment: pure functions, no files.
+"""The binary format of a log segment. This module does no I/O.
 
-A segment is one sector of header, then frames, then zeros up to the size that the header states.
+A segment is a one-sector header, then frames, then zeros up to the size stated in the header.
 
     segment  ::= header(512) frame* zeros
     frame    ::= frame header (32) payload padding        -- a multiple of 32 bytes
     payload  ::= (entry header (16) data)*                -- indexes count up from ``first_index``
 
-Each frame is written with one ``pwrite`` and synced before the next one is written. So at most the last frame
-of the log can be incomplete after a crash, and it was never reported durable. Three rules let ``scan``
-distinguish such a torn frame from damage (RC-71):
+Each frame is written with one ``pwrite`` and synced before the next one is written. So only the last
+frame of the log can be incomplete after a crash, and it was never reported as durable. Three rules let
+``scan`` distinguish such a torn frame from corruption (RC-71):
 
-- Frames start at multiples of 32, so that a frame header lies in one 512-byte sector, which a disk
-  writes whole or not at all.
+- Frames start at multiples of 32, so a frame header lies within one 512-byte sector, which a disk writes
+  completely or not at all.
 - A new segment is filled with zeros, and segments are not reused. So a sector that was not written before a
   crash reads as zeros.
-- No sector of a written frame is all zeros, nor one bit away from it: a frame starts with a magic number and
+- No sector of a written frame is all zeros, or one bit away from that: a frame starts with a magic number and
   ends in at least 8 bytes of ones, and a payload with a long run of zeros is masked. So a sector of zeros
   inside a frame was never written.
 
-Checksums are ``crc32``. The one of a frame header starts from the segment's own checksum and the
-frame's offset, so a frame in a wrong place is not valid.
+Checksums are ``crc32``. A frame header's checksum is seeded with the segment's checksum and the frame's
+offset, so a frame at the wrong position is invalid.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ from kvnode.errors import CorruptLog
 from kvnode.raft.types import Entry, EntryKind, Index, Term
 
 FORMAT = 1
-"""Version of everything in this module."""
+"""The version of the segment format."""
 
 ALIGN: Final = 32
 FRAME_HEADER_BYTES: Final = 32
 ENTRY_HEADER_BYTES: Final = 16
 SEAL_BYTES: Final = FRAME_HEADER_BYTES + ALIGN
-"""Room kept at the end of a segment for the frame that closes it."""
+"""The space reserved at the end of a segment for the frame that closes it."""
 ENTRY_BYTES_MAX = 64 << 20
-"""Bound on one entry's data. Requests are bounded far below; a longer one on disk is damage."""
+"""The size limit of one entry's data. Requests have much lower limits, so a longer entry is corrupt."""
 
 _SEGMENT = Struct("<8sIIQQQ")  # magic, format, 0, sequence, first index, size in bytes
 _SEGMENT_MAGIC = b"kvnodlog"
@@ -68,25 +68,25 @@ assert _ENTRY.size == ENTRY_HEADER_BYTES
 
 
 class FrameType(IntEnum):
-    """What a frame holds. The numbers are on disk: never reuse one."""
+    """The type of a frame. These numbers are stored on disk; never reuse one."""
 
     ENTRIES = 1
     SEAL = 2
-    """No further frame in this segment: the log goes on in the next one, which exists."""
+    """The last frame of a segment. The log continues in the next segment, which already exists."""
 
 
 class SegmentHeader(NamedTuple):
     """The first sector of a segment."""
 
     sequence: int
-    """Counts segments of one log from 1, without gaps, never reused."""
+    """The segment's number. Numbers start at 1, have no gaps and are never reused."""
     first_index: Index
-    """The index that was expected first when the segment was made; informative only."""
+    """The next log index at the time the segment was created. Informational only."""
     size: int
     """Length of the file in bytes, header included."""
 
     def encode(self) -> bytes:
-        """One sector, checksum in its last four bytes."""
+        """Encode the header as one sector, with the checksum in its last four bytes."""
         body = _SEGMENT.pack(
             _SEGMENT_MAGIC, FORMAT, 0, self.sequence, self.first_index, self.size
         ).ljust(SECTOR - _CRC.size, b"\0")
@@ -94,19 +94,19 @@ class SegmentHeader(NamedTuple):
 
     @property
     def seed(self) -> int:
-        """Where the checksums of this segment's frames start: the header's own checksum.
+        """The seed for the checksums of this segment's frames, which is the header's own checksum.
 
-        Not the ``crc32`` of the whole sector: over bytes that end in their checksum that is the same
-        number for all headers.
+        The ``crc32`` of the whole sector would not work: it is the same for all data that ends in its
+        own checksum.
         """
         return int(_CRC.unpack(self.encode()[-_CRC.size :])[0])
 
     @staticmethod
     def decode(sector: bytes, path: str) -> SegmentHeader:
-        """Inverse of ``encode``.
+        """Decode a segment header.
 
         Raises:
-            CorruptLog: These bytes are no segment header, or one of a format not known here.
+            CorruptLog: The header is corrupt or has an unknown format.
         """
         if len(sector) < SECTOR:
             raise CorruptLog(f"{path}: the file ends inside its header, at {len(sector)} bytes")
@@ -114,47 +114,51 @@ class SegmentHeader(NamedTuple):
         (checksum,) = _CRC.unpack(sector[SECTOR - _CRC.size : SECTOR])
         magic, version, zero, sequence, first_index, size = _SEGMENT.unpack_from(body)
         if magic != _SEGMENT_MAGIC or crc32(body) != checksum or zero:
-            raise CorruptLog(f"{path}: the segment header at offset 0 is damaged")
+            raise CorruptLog(f"{path}: the segment header at offset 0 is corrupt")
         if version != FORMAT:
             raise CorruptLog(f"{path}: log format {version}; this version reads {FORMAT}")
         return SegmentHeader(sequence, Index(first_index), size)
 
 
 class LogEnd(NamedTuple):
-    """A position in the log, behind a frame. Later positions compare greater; the end never moves back."""
+    """The log position just after a frame. Later positions compare greater, and the end never moves
+    back.
+    """
 
     sequence: int
-    """The segment's; 0 is before the first."""
+    """The segment's sequence number. 0 is before the first segment."""
     offset: int
-    """In bytes."""
+    """The offset in the segment, in bytes."""
 
 
 NOWHERE = LogEnd(0, 0)
-"""Before everything."""
+"""The position before the first segment."""
 
 
 class Scan(NamedTuple):
-    """What a segment holds."""
+    """The contents of a segment."""
 
     frames: list[list[Entry]]
-    """Entries frame by frame; within a frame the indexes are contiguous."""
+    """The entries of each frame. Indexes are contiguous within a frame."""
     last: int
-    """Offset of the last whole frame, the seal included; equal to ``end`` when there is none."""
+    """The offset of the last complete frame, which may be the seal. Equal to ``end`` if there are no
+    frames.
+    """
     end: int
-    """Offset after the last whole frame."""
+    """The offset just after the last complete frame."""
     sealed: bool
     torn: bool
-    """An incomplete frame begins at ``end``; it may be cut if the segment is the last one."""
+    """Whether an incomplete frame starts at ``end``. It may be discarded if this is the last segment."""
 
 
 def frame_bytes(data_bytes: int, count: int) -> int:
-    """Length of a frame with ``count`` entries that hold ``data_bytes`` bytes of data in all."""
+    """Return the size of a frame whose ``count`` entries hold ``data_bytes`` bytes of data in total."""
     payload = data_bytes + count * ENTRY_HEADER_BYTES
     return FRAME_HEADER_BYTES + payload + _padding_bytes(payload)
 
 
 def encode_frame(seed: int, offset: int, entries: Sequence[Entry]) -> bytes:
-    """Build a frame of contiguous, at least one, entries for ``offset`` of a segment."""
+    """Build a frame of one or more contiguous entries, to be written at ``offset`` in a segment."""
     pack = _ENTRY.pack
     parts: list[bytes] = []
     for entry in entries:
@@ -175,15 +179,15 @@ def encode_seal(seed: int, offset: int, next_index: int) -> bytes:
 
 
 def scan(data: bytes, header: SegmentHeader, path: str) -> Scan:
-    """Read all frames of a segment, checking each.
+    """Read and verify all frames of a segment.
 
     Args:
-        data: The whole file, as long as its header says.
-        header: Its decoded header.
-        path: For messages.
+        data: The whole file, with the length that its header states.
+        header: The decoded segment header.
+        path: The file's path, for error messages.
 
     Raises:
-        CorruptLog: Anything that a crash while writing the last frame cannot explain.
+        CorruptLog: The segment has a defect that a crash during the last frame's write cannot explain.
     """
     seed = header.seed
     frames: list[list[Entry]] = []
@@ -195,7 +199,7 @@ def scan(data: bytes, header: SegmentHeader, path: str) -> Scan:
         frame_type, flags, length, count, first_index, checksum = fields
         stop = at + FRAME_HEADER_BYTES + length + _padding_bytes(length)
         if stop > len(data):
-            raise CorruptLog(f"{path}: the frame at offset {at} reaches beyond the file's end")
+            raise CorruptLog(f"{path}: the frame at offset {at} extends past the end of the file")
         body = data[at + FRAME_HEADER_BYTES : stop]
         if crc32(body) != checksum:
             if _has_lost_sector(data, at, stop) and _is_zero(data, stop):
@@ -216,19 +220,19 @@ def scan(data: bytes, header: SegmentHeader, path: str) -> Scan:
 def _end_of_frames(
     data: bytes, last: int, at: int, seed: int, frames: list[list[Entry]], path: str
 ) -> Scan:
-    """Judge the bytes at ``at``, where no valid frame header is."""
+    """Classify the bytes at ``at``, which are not a valid frame header: end of log, torn, or corrupt."""
     if _is_zero(data, at):
         return Scan(frames, last, at, sealed=False, torn=False)
-    # A crash loses whole sectors, and a frame header lies in one of them: so a header that was not
-    # written leaves zeros up to the end of its sector. Anything else was written and then damaged.
+    # A crash loses whole sectors, and a frame header lies within one sector. An unwritten header
+    # therefore leaves zeros up to the end of its sector. Anything else was written and later corrupted.
     sector_end = at - at % SECTOR + SECTOR
     if not _is_zero(data, at, sector_end):
-        raise CorruptLog(f"{path}: the frame header at offset {at} is damaged")
+        raise CorruptLog(f"{path}: the frame header at offset {at} is corrupt")
     later = _find_header(data, sector_end, seed)
     if later is not None:
         raise CorruptLog(
             f"{path}: no frame at offset {at}, but a later one at offset {later}: "
-            f"synced data are missing"
+            f"synced data is missing"
         )
     return Scan(frames, last, at, sealed=False, torn=True)
 
@@ -243,7 +247,7 @@ def _frame(
 
 
 def _read_header(data: bytes, at: int, seed: int) -> tuple[int, int, int, int, int, int] | None:
-    """Return type, flags, payload bytes, count, first index, body checksum; None: no valid header."""
+    """Return (type, flags, payload size, count, first index, body checksum), or None if it is invalid."""
     head = data[at + _CRC.size : at + FRAME_HEADER_BYTES]
     magic, frame_type, flags, length, count, first_index, checksum, _ = _FRAME.unpack(head)
     if magic != _FRAME_MAGIC or _CRC.unpack_from(data, at)[0] != crc32(head, seed ^ at):
@@ -252,7 +256,7 @@ def _read_header(data: bytes, at: int, seed: int) -> tuple[int, int, int, int, i
 
 
 def _find_header(data: bytes, start: int, seed: int) -> int | None:
-    """Offset of the first valid frame header at or after ``start``, which is aligned."""
+    """Return the offset of the first valid frame header at or after the aligned offset ``start``."""
     at = data.find(_FRAME_MAGIC_BYTES, start)
     while at >= 0:
         begin = at - _CRC.size
@@ -268,7 +272,7 @@ def _find_header(data: bytes, start: int, seed: int) -> int | None:
 
 
 def _decode_entries(payload: bytes, first_index: int, count: int, where: str) -> list[Entry]:
-    """Split a checked payload. What does not fit was written wrongly, or by a newer version."""
+    """Split a verified payload into entries. A malformed one comes from a bug or from a newer version."""
     entries: list[Entry] = []
     unpack = _ENTRY.unpack_from
     at = 0
@@ -288,12 +292,16 @@ def _decode_entries(payload: bytes, first_index: int, count: int, where: str) ->
 
 
 def _padding_bytes(payload: int) -> int:
-    """At least 8, so that a frame's last sector is never near zero; up to the alignment."""
+    """Return the padding that aligns a frame. It is at least 8 bytes, so the last sector is never near
+    zero.
+    """
     return _PADDING_MIN + (-payload - _PADDING_MIN) % ALIGN
 
 
 def _mask(payload: bytes) -> bytes:
-    """Make long runs of zeros disappear, or appear again: its own inverse. Rarely needed."""
+    """XOR a payload with a fixed stream to remove long runs of zeros. Masking twice restores the
+    payload.
+    """
     size = len(payload)
     stream = hashlib.shake_128(b"kvnode log mask").digest(size)
     mixed = int.from_bytes(payload, "little") ^ int.from_bytes(stream, "little")
@@ -301,7 +309,7 @@ def _mask(payload: bytes) -> bytes:
 
 
 def _has_lost_sector(data: bytes, start: int, stop: int) -> bool:
-    """Is some sector's part of ``[start, stop)`` all zeros?"""
+    """Return whether the part of any sector within ``[start, stop)`` is all zeros."""
     at = start
     while at < stop:
         end = min(at - at % SECTOR + SECTOR, stop)
@@ -313,4 +321,4 @@ def _has_lost_sector(data: bytes, start: int, stop: int) -> bool:
 
 def _is_zero(data: bytes, start: int, stop: int | None = None) -> bool:
     part = data[start:stop]
-    return part == bytes(len(part))  # one memcmp; ``any`` would walk in Python
+    return part == bytes(len(part))  # one memcmp; ``any`` would loop in Python

@@ -1,13 +1,12 @@
-"""Damaged data: remembered, and set aside when the operator allows it (RC-71, decision 0008).
+"""Records corruption, and quarantines corrupt data if the operator allows it (RC-71, decision 0008).
 
-Damage found at start is found again at the next one. Damage found while running may not be: RocksDB opens
-without reading the middle of its tables. So it is recorded in a file, which prevents the node from starting
-until the data was set aside or an operator removed the file.
+Corruption found at startup is found again at the next start. Corruption found at run time may not be,
+because RocksDB opens its tables without reading all of them. It is therefore recorded in a marker file,
+which prevents the node from starting until the data is quarantined or an operator removes the file.
 
-Setting aside moves everything that belongs to the incarnation into one directory; nothing is deleted.
-The mark is written first and moved last, so that a crash in between is made good by doing it again.
-There is one such directory: damage that comes back is a failing disk, not an accident, and it would fill the
-volume with copies.
+Quarantine moves all data of the incarnation into one directory and deletes nothing. The marker is
+written first and moved last, so the next start completes an interrupted move. There is only one such
+directory, because repeated corruption indicates a failing disk, and more copies would fill the volume.
 """
 
 from __future__ import annotations
@@ -24,47 +23,49 @@ TARGET_NAME = f"{SET_ASIDE_PREFIX}damaged"
 
 
 def mark(fs: FileSystem, directory: str, text: str) -> None:
-    """Remember damage. The first text stays: what follows is often a consequence."""
+    """Write the corruption marker. An existing marker is kept, because later errors are often
+    consequences.
+    """
     if not fs.exists(f"{directory}/{MARK_NAME}"):
         data = text.encode("utf-8", "replace")[: MARK_BYTES_MAX - 1]
         write_atomically(fs, directory, MARK_NAME, data + b"\n")
 
 
 def check_mark(fs: FileSystem, directory: str) -> None:
-    """Refuse a directory in which damage was found.
+    """Reject a directory that has a corruption marker.
 
     Raises:
-        CorruptLog: With what was found then.
+        CorruptLog: The marker exists. The message includes the original error.
     """
     path = f"{directory}/{MARK_NAME}"
     if fs.exists(path):
         text = read_bounded(fs, path, MARK_BYTES_MAX).decode("utf-8", "replace").strip()
-        raise CorruptLog(f"{path}: damage was found before: {text}")
+        raise CorruptLog(f"{path}: corruption was found earlier: {text}")
 
 
 def check_room(fs: FileSystem, directory: str) -> None:
-    """Make sure that no damaged data was set aside here before.
+    """Check that the directory does not already hold quarantined corrupt data.
 
     Raises:
-        DiskFailed: Something was; the text says what to do.
+        DiskFailed: It does. The message explains what to do.
     """
     target = f"{directory}/{TARGET_NAME}"
     if fs.exists(f"{target}/{MARK_NAME}"):
         raise DiskFailed(
-            f"{target} holds damaged data already, so this volume was damaged twice. Check the disk; then "
-            f"remove that directory to let the node heal itself once more"
+            f"{target} already holds corrupt data, so this volume was corrupted twice. Check the disk; then "
+            f"remove that directory to let the node rebuild itself again"
         )
 
 
 def set_damaged_aside(fs: FileSystem, directory: str, text: str) -> str:
-    """Move what is left of an incarnation's data away; return the new directory.
+    """Quarantine the remaining data of an incarnation, and return the quarantine directory.
 
-    Only with the directory's lock in hand, and only when the cluster can do without them.
+    The caller must hold the directory's lock, and must know that the cluster does not need this data.
 
     Args:
-        fs: Where the directory is.
+        fs: The file system.
         directory: The data directory.
-        text: What was found.
+        text: A description of the corruption.
     """
     check_room(fs, directory)
     mark(fs, directory, text)
@@ -74,12 +75,14 @@ def set_damaged_aside(fs: FileSystem, directory: str, text: str) -> str:
 
 
 def has_set_aside(fs: FileSystem, directory: str) -> bool:
-    """Whether an earlier incarnation's data lie here: this node was a member of some cluster."""
+    """Return whether the directory holds quarantined data, which means that it once belonged to a
+    cluster.
+    """
     return any(name.startswith(SET_ASIDE_PREFIX) for name in fs.listdir(directory))
 
 
 def known_cluster(fs: FileSystem, directory: str) -> str:
-    """The cluster that the directory belongs to, as far as that can still be read; else empty."""
+    """Return the ID of the directory's cluster, or an empty string if it is unknown or unreadable."""
     try:
         identity = read_identity(fs, directory)
     except KvnodeError:

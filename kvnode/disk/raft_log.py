@@ -1,7 +1,7 @@
 """The write-ahead log: segments of checksummed frames, and the base file.
 
-Plain synchronous code, owned by one thread. See ``DESIGN.md`` beside this file for what each crash
-point leaves, and ``log_format`` for the bytes.
+This code is synchronous and is used by one thread. ``DESIGN.md`` describes the state after a crash at
+each point, and ``log_format`` defines the binary format.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from kvnode.ports import LogBase
 from kvnode.raft.types import Entry, Index
 
 FREE_BYTES_MIN = 256 << 10
-"""Free space below which no new log is made: too small to be of any use."""
+"""The free space that is required to create a new log."""
 FRAME_BYTES_TARGET = 4 << 20
-"""Entries are cut into frames of about this size; a longer entry has a frame of its own."""
+"""Entries are split into frames of about this size. A longer entry gets its own frame."""
 
 _SUFFIX = ".seg"
 
@@ -46,21 +46,22 @@ class _Segment:
     size: int
     seed: int
     max_index: Index
-    """Highest index of any entry in it, truncated later or not. Once the log's base is there, the file can be
-    removed."""
+    """The highest index of any entry in the file, even one that was truncated later. The file can be
+    removed once the log's base reaches this index.
+    """
 
 
 class RaftLog:
     """An append-only log of entries on disk.
 
-    Nothing is ever overwritten in place: an entry whose index is not above the last one truncates the
-    log there when it is read back. After any error the object must not be used again (RC-8).
+    Nothing is overwritten in place. On replay, an entry whose index is not above the last one truncates
+    the log at that index. The object must not be used again after any error (RC-8).
     """
 
     def __init__(
         self, fs: FileSystem, directory: str, record: BaseRecord, live: list[_Segment]
     ) -> None:
-        """Only for ``create`` and ``open``."""
+        """Use ``RaftLog.open`` to create an instance."""
         self._fs = fs
         self._directory = directory
         self._record = record
@@ -69,7 +70,7 @@ class RaftLog:
         self._offset = SECTOR
         self._spare = SpareSegment(fs, directory)
         self.last_index: Index = record.base.last.index
-        """Index of the newest entry; the base's when there is none."""
+        """The index of the newest entry, or of the base if the log is empty."""
         self.syncs = 0
         """Number of data syncs, for tests and metrics."""
 
@@ -77,10 +78,10 @@ class RaftLog:
 
     @staticmethod
     def create(fs: FileSystem, directory: str, base: LogBase) -> None:
-        """Make a new log in an existing, empty directory.
+        """Create a log in an existing, empty directory.
 
         Raises:
-            DiskFull: The volume is too small; the text says how much is needed.
+            DiskFull: There is too little free space. The message states how much is needed.
         """
         free = fs.free_bytes(directory)
         if free < FREE_BYTES_MIN:
@@ -95,18 +96,18 @@ class RaftLog:
     def open(
         fs: FileSystem, directory: str, synced: LogEnd = NOWHERE
     ) -> tuple[RaftLog, list[Entry]]:
-        """Read a log back; its entries are contiguous, from ``base.last.index + 1``.
+        """Open a log and return it with its entries, which are contiguous from ``base.last.index + 1``.
 
-        A torn last frame, which was never reported durable, is cut off and its place is zeroed. What is
-        returned is durable.
+        A torn last frame was never reported as durable, so it is discarded and zeroed. All returned
+        entries are durable.
 
         Args:
-            fs: Where it is.
-            directory: Its path.
-            synced: It is known to have been synced up to here; less is damage.
+            fs: The file system.
+            directory: The log's directory.
+            synced: The recorded synced end. A log that ends before it is corrupt.
 
         Raises:
-            CorruptLog: Anything else that is not what was written: file and offset are in the text.
+            CorruptLog: The log is corrupt. The message names the file and the offset.
         """
         record = read_base(fs, directory)
         found = _find_segments(fs, directory)
@@ -119,7 +120,8 @@ class RaftLog:
         unused: list[str] = [path for number, path in found if number < record.first_sequence]
         for position, (sequence, path) in enumerate(live):
             if scanned is not None and not scanned.sealed:
-                # Only a crash between making a segment and sealing the one before leaves this.
+                # This happens only after a crash between creating a segment and sealing the previous
+                # one.
                 _check_unused(fs, path, sequence, segments[-1].path, position == len(live) - 1)
                 unused.append(path)
                 break
@@ -139,7 +141,7 @@ class RaftLog:
         if end < synced:
             raise CorruptLog(
                 f"{segments[-1].path}: the log ends at offset {end.offset} of segment {end.sequence}, "
-                f"but was synced up to {synced.offset} of {synced.sequence}: synced data are missing"
+                f"but was synced up to {synced.offset} of {synced.sequence}: synced data is missing"
             )
         entries = replay.finish()
         log = RaftLog(fs, directory, record, segments)
@@ -147,7 +149,7 @@ class RaftLog:
         if entries:
             log.last_index = entries[-1].index
         for segment, found_there in zip(segments[-2:], scans[-2:], strict=True):
-            _settle(fs, segment, found_there)
+            _rewrite_last_frame(fs, segment, found_there)
         if scanned.torn:
             log._clear_tail()
         write_base(fs, directory, record)
@@ -156,36 +158,39 @@ class RaftLog:
 
     @property
     def base(self) -> LogBase:
-        """Where the log starts."""
+        """The position at which the log starts."""
         return self._record.base
 
     @property
     def end(self) -> LogEnd:
-        """Up to here it is synced. After an error: up to here it was."""
+        """The position up to which the log is synced. After an error, the last position known to be
+        synced.
+        """
         return LogEnd(self._live[-1].sequence, self._offset)
 
     def close(self) -> None:
-        """Release the file. Does not sync: everything was."""
+        """Close the files. Every write has already been synced."""
         self._spare.close()
         self._file.close()
 
     # ------------------------------------------------------------------ writing
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Write contiguous entries and sync them: one write and one sync up to about 4 MiB.
+        """Write and sync contiguous entries. Up to about 4 MiB, this is one write and one sync.
 
-        The first one may lie at or below ``last_index``: it and its successors replace what is there.
+        If the first index is at or below ``last_index``, the new entries replace the log from that
+        index on.
 
         Raises:
-            DiskFailed: Nothing or everything of it may be durable.
-            InvariantBroken: The entries do not fit to the log; nothing was written.
+            DiskFailed: It is unknown how many of the entries are durable.
+            InvariantBroken: The entries do not continue the log. Nothing was written.
         """
         first, last = entries[0].index, entries[-1].index
         if last - first != len(entries) - 1:
             raise InvariantBroken(f"entries {first} to {last} are not contiguous")
         if not self.base.last.index < first <= self.last_index + 1:
             raise InvariantBroken(
-                f"entry {first} does not fit to a log of {self.base.last.index} < i <= "
+                f"entry {first} does not continue a log of {self.base.last.index} < i <= "
                 f"{self.last_index}"
             )
         for frame, size in _frames(entries):
@@ -206,9 +211,9 @@ class RaftLog:
         self._remove([segment.path for segment in dropped])
 
     def reset(self, base: LogBase) -> None:
-        """Drop every entry and start after ``base.last``: one atomic step (RC-37).
+        """Atomically drop all entries and restart the log after ``base.last`` (RC-37).
 
-        The new segment is made first, and is ignored until the base names it.
+        The new segment is created first, and is ignored until the base file names it.
         """
         segment = self._make_next(base.last.index + 1, 0)
         self._set_base(BaseRecord(base, segment.sequence))
@@ -218,20 +223,19 @@ class RaftLog:
         self._remove([old.path for old in dropped])
 
     def prepare(self) -> bool:
-        """Prepare a part of the next segment, while nobody waits. Returns whether there is more to do. See
-        ``spare_segment``.
+        """Write one more piece of the spare segment, and return whether there is more to do.
 
         Raises:
-            DiskFull: No space for a spare. The log itself is not harmed.
+            DiskFull: There is no space for a spare segment. The log itself is unaffected.
         """
         return self._spare.step()
 
     @property
     def wants_spare(self) -> bool:
-        """There is no file ready for the next segment."""
+        """Whether the spare segment is missing or incomplete."""
         return not self._spare.ready
 
-    # ------------------------------------------------------------------ inside
+    # ------------------------------------------------------------------ internals
 
     def _write_frame(self, entries: Sequence[Entry], size: int) -> None:
         if self._offset + size + SEAL_BYTES > self._live[-1].size:
@@ -248,8 +252,9 @@ class RaftLog:
     def _roll(self, first_index: Index, need: int) -> None:
         """Create a new segment, and only then seal the old one.
 
-        So a sealed segment always has a successor, and a log that lost its newest segment is recognized.
-        An unsealed one has at most an empty successor, left by a crash in between.
+        A sealed segment therefore always has a successor, so the loss of the newest segment is
+        detected. An unsealed segment has at most an empty successor, left by a crash between the two
+        steps.
         """
         segment = self._make_next(first_index, need)
         old = self._live[-1]
@@ -279,7 +284,7 @@ class RaftLog:
         self._record = record
 
     def _clear_tail(self) -> None:
-        """Zero what a torn frame left, so that a later torn frame can be recognized."""
+        """Zero the remains of a torn frame, so that a later torn frame can be recognized."""
         size = self._live[-1].size
         rest = self._file.pread(size - self._offset, self._offset).rstrip(b"\0")
         self._file.pwrite(bytes(len(rest)), self._offset)
@@ -297,7 +302,7 @@ class RaftLog:
 
 
 class _Replay:
-    """Builds the list of entries from the frames, checking that they fit together."""
+    """Rebuilds the list of entries from the frames, and checks that they are consistent."""
 
     def __init__(self, base: LogBase, directory: str) -> None:
         self._base = base.last
@@ -306,7 +311,7 @@ class _Replay:
         self._next: int | None = None
 
     def add(self, frame: list[Entry], path: str) -> None:
-        """Append a frame, which may cut off what is there."""
+        """Append a frame, truncating any entries that it overlaps."""
         first = frame[0].index
         limit = self._base.index + 1 if self._next is None else self._next
         if not 0 < first <= limit:
@@ -331,13 +336,13 @@ class _Replay:
 
 
 def _frames(entries: Sequence[Entry]) -> Iterator[tuple[Sequence[Entry], int]]:
-    """Cut entries into frames, each with its size in bytes."""
+    """Split entries into frames. Yield the entries and the size in bytes of each frame."""
     start = 0
     total = 0
     for position, entry in enumerate(entries):
         size = len(entry.data)
         if size > ENTRY_BYTES_MAX:
-            raise InvariantBroken(f"entry {entry.id} has {size} bytes; the log's bound was passed")
+            raise InvariantBroken(f"entry {entry.id} has {size} bytes, above the log's limit")
         if position > start and total + size > FRAME_BYTES_TARGET:
             yield entries[start:position], frame_bytes(total, position - start)
             start, total = position, 0
@@ -351,7 +356,7 @@ def _segment_name(sequence: int, first_index: int) -> str:
 
 
 def _find_segments(fs: FileSystem, directory: str) -> list[tuple[int, str]]:
-    """Sequence and path of each segment file, in order; removes unfinished files."""
+    """Return the sequence number and path of each segment, in order. Removes unfinished files."""
     found: list[tuple[int, str]] = []
     for name in fs.listdir(directory):
         if name.endswith(TEMPORARY):
@@ -359,7 +364,7 @@ def _find_segments(fs: FileSystem, directory: str) -> list[tuple[int, str]]:
         elif name.endswith(_SUFFIX):
             number = name.partition("-")[0]
             if not number.isdecimal():
-                raise CorruptLog(f"{directory}/{name}: no name of a segment")
+                raise CorruptLog(f"{directory}/{name}: not a valid segment name")
             found.append((int(number), f"{directory}/{name}"))
     return sorted(found)
 
@@ -367,7 +372,9 @@ def _find_segments(fs: FileSystem, directory: str) -> list[tuple[int, str]]:
 def _check_sequences(live: list[tuple[int, str]], first: int, directory: str) -> None:
     for expected, (sequence, _) in enumerate(live, start=first):
         if sequence != expected:
-            raise CorruptLog(f"{directory}: segment {expected} is missing (or {sequence} twice)")
+            raise CorruptLog(
+                f"{directory}: segment {expected} is missing (or {sequence} is duplicated)"
+            )
     if not live:
         raise CorruptLog(f"{directory}: segment {first}, where the log starts, is missing")
 
@@ -392,7 +399,7 @@ def _read_segment(fs: FileSystem, path: str, sequence: int) -> tuple[_Segment, S
     return segment, scan(data, header, path)
 
 
-def _settle(fs: FileSystem, segment: _Segment, found: Scan) -> None:
+def _rewrite_last_frame(fs: FileSystem, segment: _Segment, found: Scan) -> None:
     """Make a segment's last frame durable by writing it again.
 
     The previous process may have died, or failed, between the write and the sync: then the frame was read
@@ -409,16 +416,18 @@ def _settle(fs: FileSystem, segment: _Segment, found: Scan) -> None:
 
 
 def _check_unused(fs: FileSystem, path: str, sequence: int, before: str, last: bool) -> None:
-    """The segment after an unsealed one must be the last one and hold nothing."""
+    """Check that the segment after an unsealed one is the last one and is empty."""
     _, scanned = _read_segment(fs, path, sequence)
     if not last or scanned.frames or scanned.sealed or scanned.torn:
-        raise CorruptLog(f"{before}: not sealed, but {path} goes on: synced frames are missing")
+        raise CorruptLog(
+            f"{before}: not sealed, but {path} continues the log: synced frames are missing"
+        )
 
 
 def _make_segment(
     fs: FileSystem, directory: str, spare: SpareSegment, sequence: int, first_index: int, need: int
 ) -> _Segment:
-    """Make a segment file, whole and durable before it gets its name (RC-9)."""
+    """Create a segment file. It is complete and durable before it gets its final name (RC-9)."""
     size = spare.take(SECTOR + need + SEAL_BYTES)
     header = SegmentHeader(sequence, Index(first_index), size)
     path = f"{directory}/{_segment_name(sequence, first_index)}"

@@ -1,9 +1,9 @@
-"""The file that the next segment will be made of.
+"""The preallocated file that becomes the next log segment.
 
-A segment is full of zeros before its first frame. Writing them takes 10 to 150 ms, which would be the
-latency of whichever batch meets the end of a segment; so they are written ahead of need, a piece at a
-time, in moments when nobody waits. The spare also is the reserve with which a log on a full disk still
-goes on for a while (RC-70).
+A segment is filled with zeros before its first frame is written. That takes 10 to 150 ms, which would
+be added to the latency of the write that reaches the end of a segment. The zeros are therefore written
+in advance, in small pieces, between writes. The spare segment also lets the log continue for a while on
+a full disk (RC-70).
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from kvnode.errors import DiskFull
 SEGMENT_BYTES_MAX = 16 << 20
 SEGMENT_BYTES_MIN = 64 << 10
 SEGMENT_FREE_SHARE = 16
-"""A segment takes at most this share (one in ...) of the free space."""
+"""A segment takes at most 1/N of the free space."""
 STEP_BYTES = 1 << 20
-"""How much one step writes and syncs: about 2 ms here, 10 ms on a slow disk."""
+"""The number of bytes that one step writes and syncs. This takes about 2 ms, or 10 ms on a slow disk."""
 
 _PAGE = 4096
 
 
 class SpareSegment:
-    """A file of synced zeros, being made or ready. Its name is not durable; it needs none."""
+    """A file of synced zeros, complete or in progress. Its directory entry does not need to be durable."""
 
     def __init__(self, fs: FileSystem, directory: str) -> None:
-        """Start without one; what an earlier process left is removed."""
+        """Start without a spare, and remove any that an earlier process left."""
         self._fs = fs
         self._directory = directory
         self._file: File | None = None
@@ -37,14 +37,14 @@ class SpareSegment:
 
     @property
     def ready(self) -> bool:
-        """There is a whole one."""
+        """Whether the file is complete."""
         return 0 < self._wanted == self._have
 
     def step(self) -> bool:
-        """Make a piece of it. Returns whether there is more to do.
+        """Write one more piece of the file, and return whether there is more to do.
 
         Raises:
-            DiskFull: No space; the pieces made so far were given back.
+            DiskFull: The disk is full. The partial file was removed.
         """
         if self.ready:
             return False
@@ -52,19 +52,19 @@ class SpareSegment:
             free = self._fs.free_bytes(self._directory)
             if free < 2 * SEGMENT_BYTES_MIN:
                 raise DiskFull(
-                    f"{self._directory}: {free // 1024} KiB free, too little for a spare"
+                    f"{self._directory}: {free // 1024} KiB free, too little for a spare segment"
                 )
             self._begin(_size_for(free, 0))
         self._grow(min(self._have + STEP_BYTES, self._wanted))
         return not self.ready
 
     def take(self, need: int) -> int:
-        """Finish it for ``need`` bytes or more, and give it up to the caller. Returns its size.
+        """Complete the file with at least ``need`` bytes, pass it to the caller, and return its size.
 
-        When the disk is nearly full the size is what is needed and no more.
+        If the disk is nearly full, the file is only as large as necessary.
 
         Raises:
-            DiskFull: Not even that fits.
+            DiskFull: There is no space even for ``need`` bytes.
         """
         if self._wanted < need:
             self.drop()
@@ -82,7 +82,7 @@ class SpareSegment:
         return size
 
     def drop(self) -> bool:
-        """Remove it. Returns whether there was anything."""
+        """Remove the file, and return whether it existed."""
         had = self._wanted > 0
         self._close()
         if had:
@@ -90,7 +90,7 @@ class SpareSegment:
         return had
 
     def close(self) -> None:
-        """Release the file; what is there of it is removed at the next start."""
+        """Close the file. The next start removes it."""
         self._close()
 
     def _begin(self, size: int) -> None:
@@ -116,7 +116,7 @@ class SpareSegment:
 
 
 def _size_for(free: int, need: int) -> int:
-    """A share of the free space within bounds, and at least what is needed."""
+    """Return the size of a new segment: a bounded fraction of the free space, but at least ``need``."""
     share = min(max(_round_up(free // SEGMENT_FREE_SHARE), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX)
     return max(_round_up(need), share)
 

@@ -1,4 +1,4 @@
-"""Slow jobs, one at a time, on a thread of their own."""
+"""Runs slow jobs one at a time on a dedicated thread."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ from kvnode.ports import Done
 T = TypeVar("T")
 
 JOBS_MAX = 10_000
-"""Jobs that may wait. Each is a snapshot chunk or a flush, asked for one after the other."""
+"""The maximum queue length. Jobs are snapshot chunks and flushes, which are submitted one after another."""
 
 
 class ThreadWorker:
-    """``kvnode.ports.Worker`` on one dedicated thread.
+    """Implements ``kvnode.ports.Worker`` on a dedicated thread.
 
-    Called on the loop's thread only. Jobs run in order; completions are called on the loop, in order.
+    Call its methods only on the event loop's thread. Jobs run in order, and their callbacks run on the
+    loop in the same order.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, jobs_max: int = JOBS_MAX) -> None:
@@ -34,17 +35,19 @@ class ThreadWorker:
         self._thread.start()
 
     def submit(self, job: Callable[[], T], done: Done[T]) -> None:
-        """See ``kvnode.ports.Worker``. ``Overloaded`` when full or closed: the job does not run."""
+        """Queue a job. If the queue is full or closed, ``done`` gets ``Overloaded`` and the job does
+        not run.
+        """
         with self._wake:
             if not self._closing and len(self._jobs) < self._jobs_max:
                 self._jobs.append((job, done))
                 self._wake.notify()
                 return
-        why = "the worker was closed" if self._closing else f"{self._jobs_max} jobs wait already"
+        why = "the worker was closed" if self._closing else f"{self._jobs_max} jobs are queued"
         self._loop.call_soon(done, None, Overloaded(why))
 
     def close(self) -> None:
-        """Finish the jobs that wait, then stop the thread. Blocks meanwhile. Idempotent."""
+        """Block until the queued jobs have finished, and stop the thread. Idempotent."""
         with self._wake:
             self._closing = True
             self._wake.notify()
@@ -62,22 +65,22 @@ class ThreadWorker:
             try:
                 self._loop.call_soon_threadsafe(complete, done, value, error)
             except RuntimeError:
-                return  # the loop was closed under us: nobody is left to be told
+                return  # the loop was closed, so no callback can run
 
 
 def complete(done: Callable[..., None], *outcome: object) -> None:
-    """Call a completion of something durable.
+    """Call the completion callback of a disk operation.
 
     Raises:
-        MustStop: It raised, whatever it was. What it should have begun was not begun, and nobody would
-            begin it again: such a node does not go on (RC-75).
+        MustStop: The callback raised an exception. The work that it should have started would never be
+            started, so the node must stop (RC-75).
     """
     try:
         done(*outcome)
     except (MustStop, AssertionError):
         raise
     except Exception as error:
-        raise InvariantBroken(f"a completion broke off: {error!r}") from error
+        raise InvariantBroken(f"a completion callback failed: {error!r}") from error
 
 
 def _run(job: Callable[[], T]) -> tuple[T | None, KvnodeError | None]:
@@ -86,6 +89,6 @@ def _run(job: Callable[[], T]) -> tuple[T | None, KvnodeError | None]:
     except KvnodeError as error:
         return None, error
     except Exception as error:  # noqa: BLE001  # a job's bug must stop the node, not this thread
-        broken = InvariantBroken(f"a job on the worker broke: {error!r}")
+        broken = InvariantBroken(f"unexpected error in a worker job: {error!r}")
         broken.__cause__ = error
         return None, broken

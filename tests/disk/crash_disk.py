@@ -1,12 +1,13 @@
-"""A file system in memory that forgets what was not synced, and fails where it is told to.
+"""An in-memory file system that loses unsynced data in a crash, and injects failures.
 
-Bytes: per file the durable sectors and the written ones. Names: per directory the durable ones and the
-changes since its last sync. ``crash`` keeps a subset of both, drawn from a generator; ``kill`` keeps
-everything (only the process died) and leaves it unsynced.
+Each file has durable and cached content. Each directory has durable entries and the changes since its
+last sync. ``crash`` keeps a random subset of the unsynced sectors and changes. ``kill`` simulates the
+death of only the process: it keeps everything, still unsynced.
 
-Every changing operation counts. ``fail_at`` and ``crash_at`` name the operation that fails with
-``DiskFailed`` (a sync then keeps a random part, and a later sync of it changes nothing), or at which
-the machine stops, before or after its effect on the cache.
+Every mutating operation is counted. ``fail_at`` is the number of the operation that raises
+``DiskFailed``. A failed sync persists a random part of the data, and syncing again has no effect.
+``crash_at`` is the number of the operation at which the machine stops, either before or after it
+changes the cache.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from kvnode.errors import DiskFailed, DiskFull
 
 
 class MachineStopped(BaseException):
-    """Nothing may catch this."""
+    """Simulates a crash. It is a ``BaseException`` so that the code under test cannot catch it."""
 
 
 class _Inode:
@@ -30,7 +31,7 @@ class _Inode:
         self.dirty: set[int] = set()
 
     def crash(self, rng: random.Random) -> bytearray:
-        """What is left if the machine stops now."""
+        """Return the content that survives a crash now."""
         size = rng.choice([len(self.now), len(self.durable)])
         left = bytearray(self.durable[:size].ljust(size, b"\0"))
         keep = rng.choice([0.0, 0.1, 0.5, 0.9, 1.0])
@@ -78,7 +79,7 @@ class CrashDisk:
         self._restart()
 
     def kill(self) -> None:
-        """The process dies, the machine does not."""
+        """Simulate the death of the process. The page cache survives."""
         self._restart()
 
     def _restart(self) -> None:
@@ -111,17 +112,17 @@ class CrashDisk:
         return found
 
     def damage(self, path: str, data: bytes) -> None:
-        """Replace a file's bytes at rest."""
+        """Replace a file's durable content."""
         node = self.inode(path)
         node.now, node.durable, node.dirty = bytearray(data), bytearray(data), set()
 
     def used(self) -> int:
         return sum(len(self.inode(path).now) for path in self.files(""))
 
-    # -- inside
+    # -- internals
 
     def step(self, what: str) -> None:
-        """One changing operation."""
+        """Count one mutating operation, and inject a failure if it is due."""
         self.operations += 1
         if self.failed:
             self.after_failure += 1
@@ -254,7 +255,7 @@ class CrashFile:
         try:
             self.disk.step(f"sync {self.path}")
         except DiskFailed:
-            # The kernel takes the pages for clean: a later sync does not write them (RC-8).
+            # The kernel marks the pages as clean, so a later sync does not write them (RC-8).
             inode.durable = inode.crash(self.disk.rng)
             inode.dirty.clear()
             raise

@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.data_dir`` and ``kvnode.disk.lock``, with real processes where they matter."""
+"""The data directory and its lock, with real processes where they matter."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ sys.stdin.read()
 
 @pytest.fixture
 def holder(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
-    """Another process that has the directory."""
+    """Another process that holds the directory's lock."""
     process = subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(tmp_path / "data")],
         stdin=subprocess.PIPE,
@@ -45,7 +45,7 @@ def holder(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
     process.communicate()
 
 
-def test_a_second_process_is_kept_out_and_told_who_is_in(
+def test_second_process_is_rejected_and_the_error_names_the_owner(
     tmp_path: Path, holder: subprocess.Popen[str]
 ) -> None:
     """RC-52."""
@@ -67,7 +67,7 @@ def test_a_killed_process_leaves_no_lock_behind(
     data.close()
 
 
-def test_where_locks_lie_the_newcomer_wins_and_the_old_process_stops_writing(
+def test_with_unreliable_locks_the_new_process_wins_and_the_old_one_stops_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RC-52: the epoch is the second guard."""
@@ -88,10 +88,10 @@ def test_where_locks_lie_the_newcomer_wins_and_the_old_process_stops_writing(
     new.close()
 
 
-def test_two_newcomers_at_the_same_moment_do_not_both_win(
+def test_two_simultaneous_processes_do_not_both_win(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both may raise the epoch to the same number: the rest of the line tells them apart."""
+    """Both may increment the epoch to the same number, but the rest of the line differs."""
     monkeypatch.setattr(fcntl, "flock", lambda *_: None)
     monkeypatch.setattr("kvnode.disk.lock._epoch", lambda _: 4)
     first, second = DirectoryLock.take(str(tmp_path)), DirectoryLock.take(str(tmp_path))
@@ -114,7 +114,7 @@ def test_a_file_system_without_locks_is_used_with_a_warning(
     data.close()
 
 
-def test_rubbish_in_the_lock_file_does_not_keep_the_node_from_starting(tmp_path: Path) -> None:
+def test_garbage_in_the_lock_file_does_not_prevent_startup(tmp_path: Path) -> None:
     (tmp_path / "LOCK").write_bytes(b"\xff\x00 rubbish")
     data = DataDir.open(str(tmp_path), "n-0")
     data.check_epoch()
@@ -143,7 +143,7 @@ def test_the_log_survives_the_process_and_its_loss_is_an_error(tmp_path: Path) -
     data.close()
 
 
-async def test_the_identity_store_keeps_what_the_start_wrote(tmp_path: Path) -> None:
+async def test_identity_store_preserves_the_boot_number(tmp_path: Path) -> None:
     import asyncio
 
     data = DataDir.open(str(tmp_path), "n-0")
@@ -172,7 +172,7 @@ def test_a_failed_open_leaves_the_lock_free(tmp_path: Path) -> None:
 
 
 def test_a_full_disk_does_not_keep_a_node_from_starting(tmp_path: Path) -> None:
-    """RC-70: a start writes a little; the reserve makes the room, and the operator is told."""
+    """RC-70: startup writes a little data, so it releases the reserve and logs a warning."""
     disk = CrashDisk(capacity=1 << 20)
     disk.mkdir("/tmp")
     path = str(tmp_path)
@@ -185,7 +185,7 @@ def test_a_full_disk_does_not_keep_a_node_from_starting(tmp_path: Path) -> None:
     data.close()
     disk.capacity = sum(len(disk.inode(file).now) for file in disk.files(path)) + 10
     data = DataDir.open(path, "n-0", fs=disk)
-    assert any("the reserve of 64 KiB was given up" in warning for warning in data.warnings)
+    assert any("the reserve of 64 KiB was released" in warning for warning in data.warnings)
     core, found = data.open_journal()
     assert found.hard_state.term == 1
     assert not disk.exists(f"{path}/RESERVE")
@@ -199,27 +199,27 @@ def test_a_full_disk_does_not_keep_a_node_from_starting(tmp_path: Path) -> None:
     data.close()
 
 
-def test_a_file_in_the_place_of_the_directory_is_named(tmp_path: Path) -> None:
+def test_file_in_place_of_the_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "data").touch()
     with pytest.raises(DiskFailed, match="data is a file, not a directory"):
         DataDir.open(str(tmp_path / "data"), "n-0")
-    with pytest.raises(DiskFailed, match="cannot make the data directory"):
+    with pytest.raises(DiskFailed, match="cannot create the data directory"):
         DataDir.open(str(tmp_path / "data" / "below"), "n-0")
 
 
-def test_a_directory_of_another_user_tells_what_to_do(
+def test_unwritable_directory_error_explains_the_fix(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "access", lambda *_: False)
-    with pytest.raises(DiskFailed, match=r"mode 0\d+.*may not write there.*fsGroup"):
+    with pytest.raises(DiskFailed, match=r"mode 0\d+.*cannot write to it.*fsGroup"):
         DataDir.open(str(tmp_path), "n-0")
 
 
 @pytest.mark.parametrize(
     ("kind", "text"),
-    [("nfs4", "network file system"), ("fuse.glusterfs", "network"), ("tmpfs", "gone when")],
+    [("nfs4", "network file system"), ("fuse.glusterfs", "network"), ("tmpfs", "lost when")],
 )
-def test_file_systems_with_weak_promises_are_warned_of(
+def test_network_and_volatile_file_systems_cause_a_warning(
     kind: str, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RC-10."""

@@ -1,4 +1,4 @@
-"""The contract of ``kvnode.disk.files`` over the real file system and over the one for crashes."""
+"""The ``kvnode.disk.files`` interface, on the real file system and on ``CrashDisk``."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_file_holds_what_was_written(where: tuple[FileSystem, str]) -> None:
     file.close()
 
 
-def test_names_come_and_go(where: tuple[FileSystem, str]) -> None:
+def test_create_rename_and_unlink(where: tuple[FileSystem, str]) -> None:
     fs, d = where
     fs.mkdir(f"{d}/sub")
     fs.mkdir(f"{d}/sub")
@@ -84,7 +84,7 @@ def test_errors_name_the_file(where: tuple[FileSystem, str]) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
-def test_no_space_is_its_own_error(
+def test_no_space_raises_disk_full(
     number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RC-70."""
@@ -117,7 +117,9 @@ def test_a_failed_sync_is_disk_failed(tmp_path: Path, monkeypatch: pytest.Monkey
     file.close()
 
 
-def test_short_writes_and_reads_go_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_writes_and_reads_are_continued(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pwrite, pread = os.pwrite, os.pread
     monkeypatch.setattr(os, "pwrite", lambda fd, data, at: pwrite(fd, bytes(data[:3]), at))
     monkeypatch.setattr(os, "pread", lambda fd, size, at: pread(fd, min(size, 2), at))
@@ -135,7 +137,7 @@ def test_an_unreadable_parent_is_an_error_and_not_an_absence(tmp_path: Path) -> 
         OsFileSystem().exists(f"{tmp_path}/file/below")
 
 
-# ---------------------------------------------------------------- whole files
+# ---------------------------------------------------------------- atomic replacement
 
 
 def test_a_whole_file_is_the_old_or_the_new_one_after_a_crash_anywhere() -> None:
@@ -157,7 +159,7 @@ def test_a_whole_file_is_the_old_or_the_new_one_after_a_crash_anywhere() -> None
             assert found == b"new!" * 700 or (found == b"old" * 1000 and not acknowledged)
 
 
-def test_a_full_disk_leaves_the_old_file_and_no_rubbish() -> None:
+def test_full_disk_leaves_the_old_file_and_no_temporary_file() -> None:
     disk = CrashDisk()
     write_atomically(disk, "/d", "f", b"old")
     disk.capacity = disk.used()
@@ -167,8 +169,8 @@ def test_a_full_disk_leaves_the_old_file_and_no_rubbish() -> None:
     assert read_bounded(disk, "/d/f", 100) == b"old"
 
 
-def test_a_file_above_its_bound_is_corrupt() -> None:
+def test_file_above_its_size_limit_is_corrupt() -> None:
     disk = CrashDisk()
     write_atomically(disk, "/d", "f", bytes(101))
-    with pytest.raises(CorruptLog, match="/d/f: longer than 100 bytes"):
+    with pytest.raises(CorruptLog, match="/d/f: longer than the limit of 100 bytes"):
         read_bounded(disk, "/d/f", 100)

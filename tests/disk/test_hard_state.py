@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.hard_state``."""
+"""The hard state file: term, vote and synced end."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ def test_the_last_saved_state_is_read_back(saves: list[tuple[int, str | None]]) 
     assert read(disk) == file.state
 
 
-def test_a_term_never_falls_and_a_vote_is_never_changed() -> None:
-    """RC-2, RC-75: asked for it, the file refuses and writes nothing."""
+def test_term_never_decreases_and_vote_never_changes() -> None:
+    """RC-2, RC-75: such an update is rejected and nothing is written."""
     disk = fresh()
     file = HardStateFile.open(disk, "/d")
     file.save(state(5, "a"), NOWHERE)
@@ -82,8 +82,10 @@ def test_the_end_of_the_log_is_read_back_and_never_moves_back(
     assert (again.state, again.log_end) == (state(0), max(ends))
 
 
-def test_a_file_of_a_build_that_noted_no_end_is_read() -> None:
-    """Its sectors end in zeros, which are nowhere; and the longest vote leaves that place alone."""
+def test_file_without_a_synced_end_is_read() -> None:
+    """Older builds wrote zeros there, which mean ``NOWHERE``. The longest vote must not overlap that
+    field.
+    """
     disk = fresh()
     file = HardStateFile.open(disk, "/d")
     file.save(state(3, "v" * VOTE_BYTES_MAX), NOWHERE)
@@ -96,7 +98,7 @@ def test_a_file_of_a_build_that_noted_no_end_is_read() -> None:
 
 @pytest.mark.parametrize("at", [1, 2, 3, 4])
 def test_a_disk_that_garbles_the_sector_it_was_writing_leaves_the_other_copy(at: int) -> None:
-    """RC-72: no write may touch both copies, and one is synced before the other is begun."""
+    """RC-72: no write may touch both copies, and the first is synced before the second is written."""
     disk = fresh()
     file = HardStateFile.open(disk, "/d")
     file.save(state(5, "a"), NOWHERE)
@@ -115,8 +117,8 @@ def test_a_disk_that_garbles_the_sector_it_was_writing_leaves_the_other_copy(at:
 
 
 @given(st.sets(st.integers(0, 8192 * 8 - 1), min_size=1, max_size=3))
-@example({257, 32768})  # the flag that says whether there is a vote, and the other copy
-def test_one_damaged_copy_is_repaired_from_the_other(bits: set[int]) -> None:
+@example({257, 32768})  # the "voted" flag, and the other copy
+def test_one_corrupt_copy_is_repaired_from_the_other(bits: set[int]) -> None:
     disk = fresh()
     HardStateFile.open(disk, "/d").save(state(7, "a"), NOWHERE)
     good = bytes(disk.inode(PATH).durable)
@@ -135,11 +137,11 @@ def test_one_damaged_copy_is_repaired_from_the_other(bits: set[int]) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"x", bytes(512), bytes(8192)])
-def test_an_empty_or_short_file_is_amnesia_not_a_fresh_start(content: bytes) -> None:
+def test_empty_or_short_file_is_an_error_not_a_fresh_start(content: bytes) -> None:
     """RC-50, RC-72, RC-73."""
     disk = fresh()
     disk.damage(PATH, content)
-    with pytest.raises(CorruptLog, match="no longer knows its votes"):
+    with pytest.raises(CorruptLog, match="has lost its votes"):
         read(disk)
 
 

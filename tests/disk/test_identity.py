@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.identity``."""
+"""The identity file, its updates at run time, and the quarantine of a removed node."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def opened(
 
 
 class InlineWorker:
-    """Runs jobs when told."""
+    """A worker that runs its queued jobs when the test calls ``run``."""
 
     def __init__(self) -> None:
         self.jobs: list[Callable[[], None]] = []
@@ -89,7 +89,7 @@ def test_an_empty_directory_gets_an_incarnation_once() -> None:
     assert record == first.identity.record._replace(boot=2, runs=(record.runs[0], 7))
 
 
-def test_the_boot_number_rises_durably_at_each_start() -> None:
+def test_boot_number_is_incremented_durably_at_each_start() -> None:
     """RC-52."""
     disk = CrashDisk()
     for boot in range(1, 6):
@@ -97,22 +97,22 @@ def test_the_boot_number_rises_durably_at_each_start() -> None:
         disk.crash()
 
 
-def test_another_name_is_refused() -> None:
+def test_different_node_name_is_rejected() -> None:
     disk = CrashDisk()
     opened(disk, "n-0")
     with pytest.raises(ForeignDirectory, match=r"/d belongs to the node named 'n-0'.*'n-1'"):
         opened(disk, "n-1")
 
 
-def test_a_name_that_was_recorded_with_its_line_end_stays() -> None:
-    """Version 0.1.0 took it as it stood in an env file, and its cluster knows the node by it."""
+def test_name_stored_with_a_line_ending_is_kept() -> None:
+    """Version 0.1.0 stored the name from an env file unchanged, and the cluster knows the node by it."""
     disk = CrashDisk()
     opened(disk, "n-0\r")
     assert opened(disk, "n-0").identity.record.name == "n-0\r"
 
 
-def test_a_damaged_identity_is_an_error_and_stays_as_it_is() -> None:
-    """RC-50: unreadable is not empty."""
+def test_corrupt_identity_is_an_error_and_is_not_modified() -> None:
+    """RC-50: an unreadable directory is not an empty one."""
     disk = CrashDisk()
     opened(disk)
     good = bytes(disk.inode(PATH).durable)
@@ -120,21 +120,23 @@ def test_a_damaged_identity_is_an_error_and_stays_as_it_is() -> None:
     bad += [good.replace(b'"boot": 1', b'"boot": 0'), b"\xff" + good, good.replace(b"crc", b"xxx")]
     for content in bad:
         disk.damage(PATH, content)
-        with pytest.raises(CorruptLog, match=f"{PATH}: damaged"):
+        with pytest.raises(CorruptLog, match=f"{PATH}: corrupt"):
             opened(disk)
         assert bytes(disk.inode(PATH).now) == content
 
 
 @pytest.mark.parametrize("name", ["raft", "state", "snapshots"])
-def test_data_without_an_identity_are_not_an_empty_directory(name: str) -> None:
+def test_data_without_an_identity_is_not_an_empty_directory(name: str) -> None:
     """RC-50."""
     disk = CrashDisk()
     disk.mkdir(f"/d/{name}")
-    with pytest.raises(CorruptLog, match=f"identity.json: missing, but there is {name}"):
+    with pytest.raises(
+        CorruptLog, match=f"identity.json: missing, but the directory contains {name}"
+    ):
         opened(disk)
 
 
-def test_strangers_files_do_not_matter() -> None:
+def test_unrelated_files_are_ignored() -> None:
     disk = CrashDisk()
     disk.mkdir("/d/lost+found")
     disk.create("/d/LOCK").close()
@@ -156,7 +158,7 @@ def test_an_unknown_format_is_not_read() -> None:
     assert opened(disk).identity.record.boot == 2
 
 
-def test_data_of_a_higher_level_are_for_versions_that_understand_it(
+def test_higher_feature_level_is_rejected_by_older_versions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = CrashDisk()
@@ -166,7 +168,7 @@ def test_data_of_a_higher_level_are_for_versions_that_understand_it(
     worker.run()
     assert identity.record.level == 1
     content = bytes(disk.inode(PATH).now)
-    assert json.loads(content)["identity"]["format"] == 2, "version 0.1.0 reads 1 only"
+    assert json.loads(content)["identity"]["format"] == 2, "version 0.1.0 reads only format 1"
     monkeypatch.setattr("kvnode.disk.identity.LEVEL", 0)
     with pytest.raises(DirectoryTooNew, match=r"level 1, which only kvnode 0\.2\.0 or newer"):
         opened(disk)
@@ -175,7 +177,7 @@ def test_data_of_a_higher_level_are_for_versions_that_understand_it(
     assert opened(disk).identity.record.level == 1
 
 
-def test_a_promise_is_written_only_where_there_is_one() -> None:
+def test_promise_field_is_omitted_when_zero() -> None:
     disk = CrashDisk()
     identity, worker = store(disk)
     assert "promise_ms" not in json.loads(bytes(disk.inode(PATH).now))["identity"]
@@ -184,7 +186,7 @@ def test_a_promise_is_written_only_where_there_is_one() -> None:
     assert identity.record.promise_ms == opened(disk).identity.record.promise_ms == 500
 
 
-def test_the_log_once_made_must_stay() -> None:
+def test_missing_log_is_an_error_once_it_was_created() -> None:
     disk = CrashDisk()
     found = opened(disk)
     open_journal(disk, "/d/raft", fresh=found.fresh)
@@ -199,7 +201,7 @@ def test_the_log_once_made_must_stay() -> None:
 # ---------------------------------------------------------------- the store
 
 
-def test_saves_show_once_done_and_build_on_each_other() -> None:
+def test_saves_are_visible_once_durable_and_accumulate() -> None:
     disk = CrashDisk()
     identity, worker = store(disk)
     _: IdentityStore = identity
@@ -217,7 +219,7 @@ def test_saves_show_once_done_and_build_on_each_other() -> None:
     assert again == identity.record._replace(boot=2, runs=(7, *identity.record.runs))
 
 
-def test_a_cluster_never_changes() -> None:
+def test_cluster_id_never_changes() -> None:
     identity, worker = store(CrashDisk())
     identity.save("c", "", lambda _: None)
     with pytest.raises(AssertionError, match="never changes its cluster"):
@@ -225,7 +227,7 @@ def test_a_cluster_never_changes() -> None:
     worker.run()
 
 
-def test_a_failed_save_is_told_and_not_shown() -> None:
+def test_failed_save_is_reported_and_not_visible() -> None:
     disk = CrashDisk()
     identity, worker = store(disk)
     seen: list[Any] = []
@@ -236,11 +238,11 @@ def test_a_failed_save_is_told_and_not_shown() -> None:
     assert identity.record.cluster_id == ""
 
 
-# ---------------------------------------------------------------- set aside
+# ---------------------------------------------------------------- quarantine
 
 
 def removed() -> CrashDisk:
-    """A node that was removed from its cluster, with data everywhere."""
+    """Return the disk of a node that was removed from its cluster, with data in every directory."""
     disk = CrashDisk()
     found = opened(disk)
     open_journal(disk, "/d/raft", fresh=True)
@@ -257,7 +259,7 @@ def removed() -> CrashDisk:
     return disk
 
 
-def test_a_removed_incarnation_is_moved_aside_and_a_new_one_begins() -> None:
+def test_removed_incarnation_is_quarantined_and_a_new_one_starts() -> None:
     """RC-51: nothing is deleted."""
     disk = removed()
     before = disk.files()
@@ -275,8 +277,8 @@ def test_a_removed_incarnation_is_moved_aside_and_a_new_one_begins() -> None:
     assert recovered.entries == []
 
 
-def test_moving_aside_may_be_cut_off_anywhere() -> None:
-    """Either the old incarnation is still to be moved, or the new one is alone; never a mixture."""
+def test_quarantine_survives_a_crash_at_any_point() -> None:
+    """The next start always completes the move, and never mixes old data with the new incarnation."""
     for at in range(1, 40):
         disk = removed()
         disk.rng.seed(at)
@@ -323,7 +325,7 @@ def test_a_fenced_directory_is_not_opened_again() -> None:
         check_mark(disk, "/d")
 
 
-def test_who_lost_the_directory_does_not_fence_it() -> None:
+def test_process_that_lost_the_directory_does_not_fence_it() -> None:
     disk = CrashDisk()
     identity, worker = store(disk)
     opened(disk)  # another process
@@ -335,7 +337,7 @@ def test_who_lost_the_directory_does_not_fence_it() -> None:
 
 
 @pytest.mark.parametrize(("name", "value"), [("peers", 7), ("peers", [[1, 2, 3]]), ("runs", ["x"])])
-def test_malformed_lineage_is_damage(name: str, value: object) -> None:
+def test_malformed_peers_or_runs_are_corruption(name: str, value: object) -> None:
     disk = CrashDisk()
     store(disk)
     content = json.loads(disk.open("/d/identity.json").pread(1 << 20, 0))["identity"]

@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.journal``; crashes have their own file."""
+"""The journal and its thread. Crashes are covered in ``test_journal_crashes.py``."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_consecutive_saves_share_one_sync() -> None:
     assert len(read(disk).entries) == 50
 
 
-def test_saves_that_wait_together_replace_each_other_as_they_would_on_disk() -> None:
+def test_grouped_saves_truncate_each_other_as_on_disk() -> None:
     disk, core = fresh()
     core.run([Save(None, [entry(1), entry(2), entry(3)])])
     core.run(
@@ -109,32 +109,32 @@ def test_operations_keep_their_order_around_compact_and_reset() -> None:
     assert read(disk) == Recovered(HardState(Term(2), None), base(9, 2), [entry(10, 2)])
 
 
-def test_an_entry_of_a_term_that_the_hard_state_has_not_seen_is_refused() -> None:
-    """Else a crash could leave a log that is ahead of the node's own term."""
+def test_entry_with_a_term_above_the_hard_state_is_rejected() -> None:
+    """Otherwise a crash could leave a log that is ahead of the node's own term."""
     _, core = fresh()
-    with pytest.raises(InvariantBroken, match="later term"):
+    with pytest.raises(InvariantBroken, match="higher term"):
         core.run([Save(None, [entry(1, 2)])])
 
 
-def test_a_second_vote_in_one_group_is_refused() -> None:
-    """RC-2: also when only the last state of the group would be written."""
+def test_second_vote_in_one_group_is_rejected() -> None:
+    """RC-2: this holds although only the group's last state would be written."""
     _, core = fresh()
     votes = [Save(HardState(Term(2), NodeId(who)), []) for who in ("a", "b")]
     with pytest.raises(InvariantBroken, match="second vote"):
         core.run(votes)
 
 
-def test_a_bug_is_an_invariant_broken_and_stops_the_journal() -> None:
+def test_unexpected_exception_stops_the_journal() -> None:
     _, core = fresh()
-    with pytest.raises(InvariantBroken, match="the journal broke"):
+    with pytest.raises(InvariantBroken, match="unexpected error in the journal"):
         core.run([Save(None, [None])])  # type: ignore[list-item]
     with pytest.raises(InvariantBroken):
         core.run([Save(None, [entry(1)])])
 
 
 @pytest.mark.parametrize("job", ["maintain", "rest"])
-def test_a_bug_while_nobody_waits_is_told_to_the_next_call(job: str) -> None:
-    """It must not end the thread: the next call would wait for ever."""
+def test_exception_in_background_work_fails_the_next_call(job: str) -> None:
+    """It must not kill the thread, or the next call would wait forever."""
     bugs: list[Exception] = []
 
     def check() -> None:
@@ -146,9 +146,9 @@ def test_a_bug_while_nobody_waits_is_told_to_the_next_call(job: str) -> None:
     bugs.append(ZeroDivisionError("x"))
     operations = disk.operations
     getattr(core, job)()
-    assert not bugs, "it was looked at"
+    assert not bugs, "the check was called"
     assert disk.operations == operations
-    with pytest.raises(InvariantBroken, match="the journal broke: ZeroDivisionError"):
+    with pytest.raises(InvariantBroken, match="unexpected error in the journal: ZeroDivisionError"):
         core.run([Save(None, [entry(2)])])
 
 
@@ -181,7 +181,7 @@ def test_a_missing_directory_is_an_error_unless_the_node_is_new() -> None:
 
 
 @pytest.mark.parametrize("name", ["base", "hard_state"])
-def test_a_missing_file_beside_segments_is_an_error_also_for_a_new_node(name: str) -> None:
+def test_missing_file_next_to_segments_is_an_error_even_for_a_new_node(name: str) -> None:
     disk, core = fresh()
     core.close()
     disk.unlink(f"/d/raft/{name}")
@@ -190,17 +190,17 @@ def test_a_missing_file_beside_segments_is_an_error_also_for_a_new_node(name: st
 
 
 def test_an_old_copy_of_the_hard_state_is_noticed_by_the_log() -> None:
-    """RC-54, as far as one node can see it."""
+    """RC-54, as far as a single node can detect it."""
     disk, core = fresh()
     old = bytes(disk.inode("/d/raft/hard_state").durable)
     core.run([Save(HardState(Term(2), None), [entry(1, 2)])])
     core.close()
     disk.damage("/d/raft/hard_state", old)
-    with pytest.raises(CorruptLog, match="an old copy of the file"):
+    with pytest.raises(CorruptLog, match="may be an old copy"):
         open_journal(disk, "/d/raft", fresh=False)
 
 
-def test_maintain_reports_a_disk_without_room_for_the_next_segment() -> None:
+def test_maintain_reports_no_space_for_the_next_segment() -> None:
     disk, core = fresh()
     disk.capacity = disk.used() + 1000
     core.maintain()
@@ -215,7 +215,7 @@ def test_maintain_reports_a_disk_without_room_for_the_next_segment() -> None:
 
 
 class Blocked(CrashDisk):
-    """Every group waits until it may go on."""
+    """A disk whose event lets a test block the journal thread before each group."""
 
     def __init__(self) -> None:
         super().__init__(capacity=1 << 20)
@@ -269,7 +269,7 @@ def segment_of(disk: CrashDisk) -> tuple[str, bytes]:
 
 
 def lost_sectors(disk: CrashDisk) -> Iterator[int]:
-    """Lose each sector of the log's frames, in turn: the disk gives zeros for it. Yields where it is."""
+    """Zero each sector of the log's frames, one at a time, and yield its offset."""
     path, good = segment_of(disk)
     everything = {name: bytes(disk.inode(name).durable) for name in disk.files()}
     for at in range(SECTOR, len(good.rstrip(b"\0")), SECTOR):
@@ -287,8 +287,8 @@ def with_three_frames() -> tuple[CrashDisk, JournalCore]:
 
 
 @pytest.mark.parametrize("how", ["rest", "close", "a later term"])
-def test_what_is_lost_of_a_log_at_rest_is_damage(how: str) -> None:
-    """RC-71: the newest frames, turned to zeros, are no write that a crash cut off."""
+def test_data_lost_before_the_synced_end_is_corruption(how: str) -> None:
+    """RC-71: zeroed final frames must not be mistaken for an interrupted write."""
     disk, core = with_three_frames()
     if how == "rest":
         core.rest()
@@ -305,8 +305,8 @@ def test_what_is_lost_of_a_log_at_rest_is_damage(how: str) -> None:
     assert len(read(disk).entries) == 3
 
 
-def test_without_a_rest_the_newest_frame_is_taken_for_torn() -> None:
-    """The limit: what a power cut leaves of a write, and damage to the newest one, look alike."""
+def test_without_a_synced_end_the_newest_frame_is_treated_as_torn() -> None:
+    """This is a known limit: a torn write and corruption of the newest frame look the same."""
     disk, _ = with_three_frames()
     disk.crash()
     kept = []
@@ -317,23 +317,23 @@ def test_without_a_rest_the_newest_frame_is_taken_for_torn() -> None:
             continue
         core.close()
         kept.append(len(found.entries))
-    assert kept, "else the mark is not needed any more"
+    assert kept, "otherwise recording the synced end would be unnecessary"
     assert set(kept) <= {1, 2}, "frames that share a sector with the newest one"
 
 
-def test_a_log_with_an_older_end_than_the_hard_state_is_refused() -> None:
-    """An old copy of a segment, or a copy of a directory that was taken while it changed."""
+def test_log_that_ends_before_the_synced_end_is_rejected() -> None:
+    """This happens with an old copy of a segment, or a directory that was copied while it changed."""
     disk, core = fresh()
     core.run([Save(None, [entry(1)])])
     path, old = segment_of(disk)
     core.run([Save(None, [entry(2)])])
     core.close()
     disk.damage(path, old)
-    with pytest.raises(CorruptLog, match=r"was synced up to \d+ of 1: synced data are missing"):
+    with pytest.raises(CorruptLog, match=r"was synced up to \d+ of 1: synced data is missing"):
         open_journal(disk, "/d/raft", fresh=False)
 
 
-def test_a_rest_with_nothing_new_writes_nothing() -> None:
+def test_rest_writes_nothing_if_the_log_is_unchanged() -> None:
     disk, core = with_three_frames()
     assert not core.is_at_rest
     core.rest()
@@ -345,7 +345,7 @@ def test_a_rest_with_nothing_new_writes_nothing() -> None:
     assert not core.is_at_rest
 
 
-def test_a_rest_that_fails_is_the_next_call_s_error() -> None:
+def test_failed_rest_fails_the_next_call() -> None:
     """RC-8."""
     disk, core = with_three_frames()
     disk.fail_at = disk.operations + 2
@@ -353,7 +353,7 @@ def test_a_rest_that_fails_is_the_next_call_s_error() -> None:
     assert isinstance(core.failure, DiskFailed)
     with pytest.raises(DiskFailed):
         core.run([Save(None, [entry(4)])])
-    assert core.is_at_rest, "nothing more is tried"
+    assert core.is_at_rest, "it is not retried"
     core.close()
     assert disk.after_failure == 0
     assert len(read(disk).entries) == 3
@@ -375,7 +375,7 @@ def test_a_directory_that_was_taken_over_is_not_written_to_at_rest() -> None:
     assert disk.operations == operations
 
 
-async def test_the_thread_rests_when_nobody_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_thread_records_the_synced_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_module, "REST_S", 0.01)
     disk = CrashDisk(capacity=1 << 20)
     core, _ = open_journal(disk, "/d/raft", fresh=True)
@@ -385,7 +385,7 @@ async def test_the_thread_rests_when_nobody_calls(monkeypatch: pytest.MonkeyPatc
     await calls.wait(1)
     path, _ = segment_of(disk)
     async with asyncio.timeout(10):
-        while not core.is_at_rest:  # noqa: ASYNC110  # nobody is told
+        while not core.is_at_rest:  # noqa: ASYNC110  # there is no event
             await asyncio.sleep(0.001)
     operations = disk.operations
     await asyncio.sleep(0.05)
@@ -394,23 +394,23 @@ async def test_the_thread_rests_when_nobody_calls(monkeypatch: pytest.MonkeyPatc
     disk.crash()
     good = segment_of(disk)[1]
     disk.damage(path, good[: 2 * SECTOR].ljust(len(good), b"\0"))
-    with pytest.raises(CorruptLog, match="synced data are missing"):
+    with pytest.raises(CorruptLog, match="synced data is missing"):
         open_journal(disk, "/d/raft", fresh=False)
 
 
-async def test_an_empty_call_after_a_rest_that_failed_fails(
+async def test_empty_save_fails_after_a_failed_rest(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """RC-8: a node that writes nothing must hear of it as well."""
+    """RC-8: a node that writes nothing must learn of the failure too."""
     monkeypatch.setattr(journal_module, "REST_S", 0.001)
     disk = CrashDisk(capacity=1 << 20)
     core, _ = open_journal(disk, "/d/raft", fresh=True)
     while core.maintain():
-        pass  # else it would go on after the save, and check as well
+        pass  # otherwise this would continue after the save, and call the check too
     checks = iter([None])
 
     def check() -> None:
-        """Passes for the save, and fails for the rest."""
+        """Pass during the save, and fail during the following ``rest``."""
         if next(checks, False) is False:
             raise DirectoryInUse("another process")
 
@@ -428,7 +428,7 @@ async def test_an_empty_call_after_a_rest_that_failed_fails(
     journal.close()
 
 
-async def test_a_call_and_a_close_that_come_while_the_thread_rests_are_seen(
+async def test_calls_and_close_during_rest_are_not_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(journal_module, "REST_S", 0.0)
@@ -446,7 +446,7 @@ async def test_a_call_and_a_close_that_come_while_the_thread_rests_are_seen(
     assert all(error is None for _, error in calls.seen)
 
 
-async def test_completions_come_in_order_in_a_later_turn(journal: ThreadJournal) -> None:
+async def test_completions_run_in_order_in_a_later_iteration(journal: ThreadJournal) -> None:
     _: Journal = journal
     calls = Calls()
     saves: list[Sequence[Entry]] = [[], [entry(1)], [], [entry(2)], []]
@@ -474,13 +474,13 @@ async def test_an_empty_save_completes_without_the_thread_but_not_inside_the_cal
     assert disk.operations == operations
 
 
-async def test_calls_that_wait_share_a_sync(journal: ThreadJournal, disk: Blocked) -> None:
+async def test_queued_calls_share_a_sync(journal: ThreadJournal, disk: Blocked) -> None:
     calls = Calls()
     journal.save(TERM_1, [], calls.done(0))
     await calls.wait(1)
     disk.may_go_on.clear()
     journal.save(None, [entry(1)], calls.done(1))
-    await asyncio.sleep(0.05)  # the thread takes the first call, or all: both are right
+    await asyncio.sleep(0.05)  # the thread may take the first call or all of them
     before = journal.syncs
     for number in range(2, 30):
         journal.save(None, [entry(number)], calls.done(number))
@@ -513,7 +513,7 @@ async def test_after_a_failure_every_call_fails_with_the_same_error(
     assert disk.after_failure == 0
 
 
-async def test_more_waiting_calls_than_the_bound_stop_the_journal() -> None:
+async def test_queue_overflow_stops_the_journal() -> None:
     disk = Blocked()
     core, _ = open_journal(disk, "/d/raft", fresh=True, check=lambda: _wait(disk.may_go_on))
     journal = ThreadJournal(core, asyncio.get_running_loop(), operations_max=10)
@@ -528,7 +528,7 @@ async def test_more_waiting_calls_than_the_bound_stop_the_journal() -> None:
     journal.close()
 
 
-async def test_close_finishes_what_waits_and_refuses_what_comes() -> None:
+async def test_close_finishes_queued_calls_and_rejects_new_ones() -> None:
     disk = CrashDisk(capacity=1 << 20)
     core, _ = open_journal(disk, "/d/raft", fresh=True)
     journal = ThreadJournal(core, asyncio.get_running_loop())
@@ -574,8 +574,8 @@ while True:
 
 
 @pytest.mark.slow
-def test_a_killed_process_loses_nothing_that_it_said(tmp_path: Path) -> None:
-    """The real thing: SIGKILL between any two instructions, two lives one after the other."""
+def test_killed_process_loses_no_acknowledged_entry(tmp_path: Path) -> None:
+    """A real process gets SIGKILL at an arbitrary point, twice in a row."""
     said = 0
     for life in range(1, 3):
         process = subprocess.Popen(
@@ -595,10 +595,10 @@ def test_a_killed_process_loses_nothing_that_it_said(tmp_path: Path) -> None:
         said = len(found.entries)
 
 
-async def test_a_completion_that_breaks_off_stops_the_node(
+async def test_exception_in_a_callback_stops_the_node(
     journal: ThreadJournal, disk: Blocked
 ) -> None:
-    """The calls behind it in its group are not told either: nothing may go on as if they had been."""
+    """RC-75: the agent exits when the loop reports ``InvariantBroken``."""
     seen: asyncio.Queue[Exception] = asyncio.Queue()
     asyncio.get_running_loop().set_exception_handler(
         lambda _, context: seen.put_nowait(context["exception"])

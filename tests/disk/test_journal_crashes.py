@@ -1,4 +1,4 @@
-"""Every place where the machine can stop or the disk can fail, one after the other."""
+"""Injects a crash or a disk failure at every operation of the journal, one at a time."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2))]
 def entry(index: int, term: int, size: int, seed: int) -> Entry:
     data = random.Random(f"{index}/{term}/{seed}").randbytes(size)
     if seed % 3 == 0:
-        data = bytes(size)  # whole sectors of zeros, as a lost sector has them
+        data = bytes(size)  # whole sectors of zeros, which look like lost sectors
     return Entry(Index(index), Term(term), EntryKind.COMMAND, data)
 
 
 def after(state: Recovered, operation: Operation) -> Recovered:
-    """The model: what an operation makes of a state."""
+    """The model: return the state after an operation."""
     match operation:
         case Save(hard_state, entries):
             kept = state.entries
@@ -54,10 +54,10 @@ def after(state: Recovered, operation: Operation) -> Recovered:
             return Recovered(state.hard_state, base, [])
 
 
-def story(seed: int, length: int) -> list[tuple[list[Operation], list[Recovered]]]:
-    """Groups of operations that a node could do, each with the states that may follow it.
+def scenario(seed: int, length: int) -> list[tuple[list[Operation], list[Recovered]]]:
+    """Generate groups of valid operations, each with the states that may follow it.
 
-    The last state is the one after all of the group; those before it may be left by a crash.
+    The last state results from the whole group. A crash may leave any of the earlier ones.
     """
     rng = random.Random(seed)
     state = EMPTY
@@ -108,7 +108,7 @@ class Outcome(NamedTuple):
 
 
 def play(disk: CrashDisk, groups: list[tuple[list[Operation], list[Recovered]]]) -> Outcome:
-    """Run until the end, or until the disk stops it. Says which states may be found then."""
+    """Run the groups until the end or until the disk stops. Return the states that a restart may find."""
     allowed = [EMPTY]
     opened = False
     core: JournalCore | None = None
@@ -140,8 +140,8 @@ def reopen(disk: CrashDisk, *, opened: bool) -> tuple[JournalCore, Recovered]:
     return open_journal(disk, "/d/raft", fresh=not opened)
 
 
-def assert_goes_on(disk: CrashDisk, allowed: list[Recovered], opened: bool) -> None:
-    """Open, see a state that is allowed, and find the log usable: also after one more crash."""
+def assert_recovers(disk: CrashDisk, allowed: list[Recovered], opened: bool) -> None:
+    """Check that reopening finds an allowed state and a usable log, even after one more crash."""
     core, found = reopen(disk, opened=opened)
     assert found in allowed
     core.close()
@@ -167,25 +167,25 @@ def operations_of(groups: list[tuple[list[Operation], list[Recovered]]]) -> int:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found(seed: int) -> None:
-    """RC-1, RC-9, RC-37, RC-71: no gap, nothing acknowledged lost, nothing half."""
-    groups = story(seed, 25)
+    """RC-1, RC-9, RC-37, RC-71: there is no gap, no lost acknowledged write and no partial operation."""
+    groups = scenario(seed, 25)
     for at in range(1, operations_of(groups) + 1):
         disk = CrashDisk(seed=at, capacity=1 << 20)
         disk.crash_at = at
         outcome = play(disk, groups)
         assert outcome.stopped
         if at % 3 == 0:
-            disk.kill()  # only the process died: unsynced data are still to be seen
+            disk.kill()  # only the process died, so unsynced data is still visible
         else:
             disk.crash()
-        assert_goes_on(disk, outcome.allowed, outcome.opened)
+        assert_recovers(disk, outcome.allowed, outcome.opened)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_after_a_failed_operation_nothing_is_written_and_a_restart_decides(seed: int) -> None:
-    """RC-8: a failed sync is never tried again, and what it left in doubt is not believed."""
-    groups = story(100 + seed, 25)
+    """RC-8: a failed sync is never retried, and its data is not assumed to be durable."""
+    groups = scenario(100 + seed, 25)
     for at in range(1, operations_of(groups) + 1):
         disk = CrashDisk(seed=at, capacity=1 << 20)
         disk.fail_at = at
@@ -196,14 +196,14 @@ def test_after_a_failed_operation_nothing_is_written_and_a_restart_decides(seed:
             disk.kill()
         else:
             disk.crash()
-        assert_goes_on(disk, outcome.allowed, outcome.opened)
+        assert_recovers(disk, outcome.allowed, outcome.opened)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_crash_while_opening_loses_nothing(seed: int) -> None:
-    """Recovery itself repairs torn tails and copies; it may be cut off anywhere, again and again."""
-    groups = story(200 + seed, 12)
+    """Recovery repairs torn frames and copies, and may itself be interrupted repeatedly at any point."""
+    groups = scenario(200 + seed, 12)
     total = operations_of(groups)
     for at in range(3, total, 4):
         disk = CrashDisk(seed=at, capacity=1 << 20)
@@ -223,4 +223,4 @@ def test_a_crash_while_opening_loses_nothing(seed: int) -> None:
         else:
             pytest.fail("opening never ends")
         disk.crash()
-        assert_goes_on(disk, outcome.allowed, outcome.opened)
+        assert_recovers(disk, outcome.allowed, outcome.opened)

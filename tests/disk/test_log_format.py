@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.log_format``."""
+"""The binary format of log segments, and the distinction between torn and corrupt frames."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ FRAMES = st.lists(st.lists(DATA, min_size=1, max_size=4), max_size=5)
 
 
 def build(frames: list[list[bytes]]) -> tuple[bytearray, list[list[Entry]], list[int]]:
-    """A segment's bytes, its entries, and where each frame starts (and the last one ends)."""
+    """Return a segment's bytes, its entries, and the frame boundaries."""
     data = bytearray(HEADER.encode().ljust(HEADER.size, b"\0"))
     at, index, made, starts = SECTOR, 100, [], [SECTOR]
     for frame in frames:
@@ -70,7 +70,7 @@ def test_what_was_written_is_read_back(frames: list[list[bytes]], sealed: bool) 
 
 @given(FRAMES.filter(bool), st.randoms(use_true_random=False))
 @example([[b"x" * 5000]], random.Random(1))
-def test_a_last_frame_that_lost_sectors_is_torn_and_no_other(
+def test_only_the_last_frame_is_torn_if_it_loses_sectors(
     frames: list[list[bytes]], rng: random.Random
 ) -> None:
     """RC-71: any subset of the sectors of the last write may be missing after a crash."""
@@ -94,7 +94,7 @@ def test_a_last_frame_that_lost_sectors_is_torn_and_no_other(
 def test_a_flipped_bit_is_never_taken_for_a_torn_frame(
     frames: list[list[bytes]], rng: random.Random
 ) -> None:
-    """RC-71: a synced frame is read back as it was or refused; zeros in the data must not help."""
+    """RC-71: a synced frame is either read back unchanged or rejected, even if its data contains zeros."""
     data, made, starts = build(frames)
     for _ in range(20):
         bit = rng.randrange(SECTOR * 8, starts[-1] * 8)
@@ -106,10 +106,10 @@ def test_a_flipped_bit_is_never_taken_for_a_torn_frame(
 
 
 @given(st.lists(st.lists(DATA, min_size=1, max_size=3), min_size=2, max_size=5), st.data())
-def test_a_lost_sector_before_the_last_frame_is_damage(
+def test_lost_sector_before_the_last_frame_is_corruption(
     frames: list[list[bytes]], draw: st.DataObject
 ) -> None:
-    """A zeroed sector of a frame that has a valid successor was durable once: never cut there."""
+    """A frame with a valid successor was durable once, so the log must never be truncated there."""
     data, _, starts = build(frames)
     victim = draw.draw(st.integers(0, len(frames) - 2))
     sector = draw.draw(st.integers(starts[victim] // SECTOR, (starts[victim + 1] - 1) // SECTOR))
@@ -130,11 +130,11 @@ def test_a_frame_is_not_valid_at_another_offset_or_in_another_segment() -> None:
         if at == SECTOR:
             with pytest.raises(CorruptLog):
                 scan(bytes(data), header, "f")
-        else:  # not even a later, valid frame: it looks like the rest of a torn one
+        else:  # no valid frame follows, so it looks like the remains of a torn one
             assert scan(bytes(data), header, "f").torn
 
 
-def test_an_unknown_kind_of_entry_is_refused_not_skipped() -> None:
+def test_unknown_entry_kind_is_rejected_not_skipped() -> None:
     """RC-29."""
     frame = encode_frame(
         HEADER.seed,
@@ -147,7 +147,7 @@ def test_an_unknown_kind_of_entry_is_refused_not_skipped() -> None:
 
 
 @given(st.integers(0, SECTOR * 8 - 1))
-def test_a_segment_header_is_checked_whole(bit: int) -> None:
+def test_every_bit_of_the_segment_header_is_checked(bit: int) -> None:
     sector = bytearray(HEADER.encode())
     assert SegmentHeader.decode(bytes(sector), "f") == HEADER
     sector[bit // 8] ^= 1 << bit % 8

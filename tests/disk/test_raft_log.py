@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.raft_log`` and ``kvnode.disk.base_file``."""
+"""The write-ahead log and its base file."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def filled(count: int = 30, size: int = 9000) -> tuple[CrashDisk, RaftLog, list[
     return disk, log, entries
 
 
-# ---------------------------------------------------------------- what is read back
+# ---------------------------------------------------------------- reading back
 
 
 @st.composite
@@ -69,7 +69,7 @@ def changes(draw: st.DrawFn) -> list[tuple[str, int, int, int]]:
 
 
 @given(changes())
-def test_the_log_is_what_a_list_would_be(steps: list[tuple[str, int, int, int]]) -> None:
+def test_log_behaves_like_a_list(steps: list[tuple[str, int, int, int]]) -> None:
     disk, log = fresh(capacity=4 << 20)
     start, entries = NOTHING, list[Entry]()
     term = 1
@@ -102,7 +102,7 @@ def test_the_log_is_what_a_list_would_be(steps: list[tuple[str, int, int, int]])
 
 
 def test_an_append_is_one_write_and_one_sync() -> None:
-    """Group commit stands or falls with it."""
+    """Group commit depends on this."""
     disk, log = fresh()
     operations, syncs = disk.operations, sum(disk.syncs.values())
     log.append([entry(i) for i in range(1, 101)])
@@ -117,7 +117,7 @@ def test_a_new_segment_is_synced_and_named_before_the_old_one_is_sealed() -> Non
     log.close()
 
 
-def test_a_prepared_segment_makes_a_roll_cheap() -> None:
+def test_spare_segment_makes_a_roll_cheap() -> None:
     disk, log = fresh()
     log.append([entry(1, 1, SEGMENT_BYTES_MIN // 2)])
     assert not log.prepare()
@@ -128,8 +128,8 @@ def test_a_prepared_segment_makes_a_roll_cheap() -> None:
     assert len(segments(disk)) == 2
 
 
-def test_a_segment_is_prepared_in_pieces_and_may_be_taken_half_done() -> None:
-    """A piece is short, so that a save that comes meanwhile waits for one piece and not for all."""
+def test_spare_segment_is_written_in_pieces_and_can_be_used_when_incomplete() -> None:
+    """A save that arrives meanwhile waits for only one short piece."""
     disk, log = fresh(capacity=128 << 20)
     assert len(disk.inode(segments(disk)[0]).now) == 8 << 20
     for piece in range(1, 4):
@@ -153,7 +153,7 @@ def test_an_entry_larger_than_a_segment_gets_a_segment_of_its_size() -> None:
     assert read(disk) == (NOTHING, entries)
 
 
-def test_many_bytes_are_cut_into_frames_each_synced_before_the_next() -> None:
+def test_large_append_is_split_into_separately_synced_frames() -> None:
     """Only the last frame may be torn."""
     disk, log = fresh(capacity=64 << 20)
     entries = [entry(i, 1, 3 << 20) for i in range(1, 5)]
@@ -172,7 +172,7 @@ def test_compaction_removes_whole_segments_and_keeps_the_rest() -> None:
     assert read(disk) == (base(30), [])
 
 
-def test_a_segment_whose_cut_off_entries_are_above_the_base_is_kept() -> None:
+def test_segment_with_truncated_entries_above_the_base_is_kept() -> None:
     disk, log, _ = filled()
     new = [entry(5, 2, 9000)]
     log.append(new)
@@ -182,8 +182,8 @@ def test_a_segment_whose_cut_off_entries_are_above_the_base_is_kept() -> None:
     assert read(disk) == (base(5, 2), [entry(6, 2)])
 
 
-def test_reset_voids_every_older_segment_also_when_removing_them_did_not_last() -> None:
-    """RC-37: the base is the one step."""
+def test_reset_invalidates_older_segments_even_if_their_removal_is_lost() -> None:
+    """RC-37: replacing the base file is the atomic step."""
     disk, log, _ = filled()
     old = {path: bytes(disk.inode(path).durable) for path in segments(disk)}
     log.reset(base(40, 3))
@@ -195,7 +195,7 @@ def test_reset_voids_every_older_segment_also_when_removing_them_did_not_last() 
     assert not set(old) & set(disk.files())
 
 
-# ---------------------------------------------------------------- what is refused
+# ---------------------------------------------------------------- errors
 
 
 @pytest.mark.parametrize(
@@ -207,7 +207,7 @@ def test_reset_voids_every_older_segment_also_when_removing_them_did_not_last() 
         [Entry(Index(11), Term(1), EntryKind.COMMAND, bytes(ENTRY_BYTES_MAX + 1))],
     ],
 )
-def test_entries_that_do_not_fit_are_refused_before_anything_is_written(bad: list[Entry]) -> None:
+def test_invalid_entries_are_rejected_before_anything_is_written(bad: list[Entry]) -> None:
     disk, log = fresh(start=base(5))
     log.append([entry(i) for i in range(6, 11)])
     operations = disk.operations
@@ -224,7 +224,7 @@ def test_the_base_cannot_pass_the_log() -> None:
 
 
 @pytest.mark.parametrize("victim", [0, 1, -1])
-def test_a_missing_segment_is_noticed_be_it_the_first_one_or_the_last(victim: int) -> None:
+def test_missing_segment_is_detected_at_any_position(victim: int) -> None:
     disk, _, _ = filled()
     disk.unlink(segments(disk)[victim])
     with pytest.raises(CorruptLog, match="missing"):
@@ -240,7 +240,7 @@ def test_all_segments_missing_is_not_an_empty_log() -> None:
         read(disk)
 
 
-def test_a_missing_or_damaged_base_is_an_error() -> None:
+def test_missing_or_corrupt_base_is_an_error() -> None:
     disk, log = fresh()
     log.append([entry(1)])
     good = bytes(disk.inode("/d/base").durable)
@@ -253,7 +253,7 @@ def test_a_missing_or_damaged_base_is_an_error() -> None:
         read(disk)
 
 
-def test_every_bit_of_the_base_counts() -> None:
+def test_every_bit_of_the_base_is_checked() -> None:
     record = BaseRecord(base(7, 3), 12)
     good = encode_base(record)
     assert decode_base(good, "f") == record
@@ -266,7 +266,7 @@ def test_every_bit_of_the_base_counts() -> None:
 
 @pytest.mark.parametrize("size", [0, 100, 512, 4096, SEGMENT_BYTES_MIN - 1])
 def test_a_segment_shorter_than_its_header_says_is_corrupt(size: int) -> None:
-    """RC-73: also an empty one."""
+    """RC-73: this includes an empty file."""
     disk, _, _ = filled()
     for path in segments(disk):
         good = bytes(disk.inode(path).durable)
@@ -277,8 +277,8 @@ def test_a_segment_shorter_than_its_header_says_is_corrupt(size: int) -> None:
 
 
 @given(st.randoms(use_true_random=False))
-def test_random_damage_never_changes_or_loses_an_entry(rng: random.Random) -> None:
-    """RC-71: what is read back is exactly what was synced, or it is refused."""
+def test_random_corruption_never_changes_or_loses_an_entry(rng: random.Random) -> None:
+    """RC-71: either exactly the synced entries are read back, or opening fails."""
     disk, log, entries = filled(20)
     log.compact(base(8))
     log.close()
@@ -324,7 +324,7 @@ def test_a_zeroed_middle_frame_is_missing_data_not_the_end() -> None:
 
 
 def test_an_unsealed_segment_with_a_used_successor_is_corrupt() -> None:
-    """The seal was synced before the successor was used, so somebody lost it."""
+    """The seal was synced before the successor was used, so it must have been lost."""
     disk, _, _ = filled()
     path = segments(disk)[0]
     data = bytearray(disk.inode(path).durable)
@@ -351,14 +351,14 @@ def test_a_log_starts_and_works_on_a_small_volume(kib: int) -> None:
     assert disk.used() < max(400 << 10, (kib << 10) // 4)
 
 
-def test_too_small_a_volume_is_named_with_what_is_needed() -> None:
+def test_too_small_volume_error_states_the_required_space() -> None:
     disk = CrashDisk(capacity=200 << 10)
     with pytest.raises(DiskFull, match="200 KiB free; a new log needs at least 256 KiB"):
         RaftLog.create(disk, "/d", NOTHING)
 
 
 def test_a_full_disk_keeps_what_was_acknowledged() -> None:
-    """RC-70: the append that finds no space fails; every earlier one is there."""
+    """RC-70: the append that runs out of space fails, and all earlier ones survive."""
     disk, log = fresh(capacity=300 << 10)
     acknowledged = []
     with contextlib.suppress(DiskFailed):
@@ -373,7 +373,7 @@ def test_a_full_disk_keeps_what_was_acknowledged() -> None:
 
 
 def test_compaction_works_on_a_full_disk_at_the_cost_of_the_spare() -> None:
-    """RC-70: compaction is what frees space."""
+    """RC-70: compaction frees space, so it must not need any."""
     disk, log, entries = filled()
     log.prepare()
     disk.capacity = disk.used()

@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.spare_segment``."""
+"""The preallocated spare segment."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvnode.errors import DiskFull
 from tests.disk.crash_disk import CrashDisk
 
 
-def test_the_size_follows_the_free_space_within_bounds() -> None:
+def test_size_follows_the_free_space_within_limits() -> None:
     for capacity, size in (
         (300 << 10, SEGMENT_BYTES_MIN),
         (16 << 20, 1 << 20),
@@ -33,7 +33,7 @@ def test_each_piece_is_short_and_synced() -> None:
 
 
 @pytest.mark.parametrize("pieces", [0, 3, 16])
-def test_it_is_finished_when_it_is_needed(pieces: int) -> None:
+def test_take_completes_an_unfinished_spare(pieces: int) -> None:
     disk = CrashDisk(capacity=1 << 30)
     spare = SpareSegment(disk, "/d")
     for _ in range(pieces):
@@ -45,20 +45,20 @@ def test_it_is_finished_when_it_is_needed(pieces: int) -> None:
     assert not spare.drop(), "it belongs to the caller now"
 
 
-def test_one_that_is_too_small_is_replaced() -> None:
+def test_too_small_spare_is_replaced() -> None:
     disk = CrashDisk(capacity=1 << 30)
     spare = SpareSegment(disk, "/d")
     spare.step()
     assert spare.take(SEGMENT_BYTES_MAX + 1) == SEGMENT_BYTES_MAX + 4096
 
 
-def test_on_a_nearly_full_disk_it_is_only_as_large_as_it_must_be() -> None:
-    """RC-70: the log goes on as long as it can."""
+def test_spare_has_the_minimum_size_on_a_nearly_full_disk() -> None:
+    """RC-70: the log keeps working for as long as possible."""
     disk = CrashDisk(capacity=20_000)
     assert SpareSegment(disk, "/d").take(9000) == 12_288
 
 
-def test_without_space_it_fails_and_gives_back_what_it_took() -> None:
+def test_full_disk_fails_and_removes_the_partial_file() -> None:
     disk = CrashDisk(capacity=20_000)
     with pytest.raises(DiskFull):
         SpareSegment(disk, "/d").take(30_000)
@@ -76,7 +76,7 @@ def test_without_space_it_fails_and_gives_back_what_it_took() -> None:
     assert not spare.ready
 
 
-def test_left_overs_are_removed() -> None:
+def test_leftovers_are_removed() -> None:
     disk = CrashDisk(capacity=1 << 30)
     SpareSegment(disk, "/d").step()
     assert disk.files()

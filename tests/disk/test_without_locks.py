@@ -1,4 +1,4 @@
-"""A file system without locks: the newest process has the directory, and the one before it ends."""
+"""On a file system without locks, the newest process gets the directory and the previous one stops."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def unsupported(*_: object) -> None:
 @pytest.mark.slow
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
 def test_the_engine_opens_without_its_own_lock(tmp_path: Path) -> None:
-    """RocksDB takes one by ``fcntl`` and has no switch for it."""
+    """RocksDB takes an ``fcntl`` lock, and has no option to disable it."""
     state, strace = tmp_path / "state", str(tool("strace"))
     own_lock = ("-e", "trace=fcntl", "-P", f"{state}/1/LOCK", "-e", "inject=fcntl:error=ENOLCK")
     subprocess.run(
@@ -42,10 +42,10 @@ def test_the_engine_opens_without_its_own_lock(tmp_path: Path) -> None:
         check=True,
     )
     assert "INJECTED" in (tmp_path / "calls").read_text()
-    assert not (state / "1" / "LOCK").is_symlink(), "it would lead nowhere in another process"
+    assert not (state / "1" / "LOCK").is_symlink(), "the link is invalid in another process"
 
 
-def test_a_newcomer_waits_for_the_process_before_it(
+def test_new_process_waits_for_the_previous_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waited: list[float] = []
@@ -53,7 +53,7 @@ def test_a_newcomer_waits_for_the_process_before_it(
     monkeypatch.setattr(time, "sleep", waited.append)
     first = DataDir.open(str(tmp_path), "n-0")
     assert not first.is_locked
-    assert not waited, "nobody was here before"
+    assert not waited, "there was no previous process"
     first.watch_epoch()
     second = DataDir.open(str(tmp_path), "n-0")
     assert waited == [lock.GIVE_WAY_S]
@@ -65,9 +65,7 @@ def test_a_newcomer_waits_for_the_process_before_it(
     second.close()
 
 
-def test_of_two_newcomers_the_later_one_stays(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_later_of_two_new_processes_wins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fcntl, "flock", unsupported)
     DataDir.open(str(tmp_path), "n-0").close()
 

@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.worker``."""
+"""The worker thread for slow jobs."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_jobs_run_in_order_off_the_loop_and_complete_on_it() -> None:
     worker.close()
 
 
-async def test_errors_arrive_as_they_are_and_bugs_as_broken_invariants() -> None:
+async def test_errors_are_passed_on_and_unexpected_ones_become_invariant_broken() -> None:
     worker = ThreadWorker(asyncio.get_running_loop())
     errors: asyncio.Queue[KvnodeError | None] = asyncio.Queue()
     failure = DiskFailed("x")
@@ -59,8 +59,8 @@ async def test_errors_arrive_as_they_are_and_bugs_as_broken_invariants() -> None
 
 
 @pytest.mark.parametrize("error", [ValueError("x"), DiskFailed("x"), AssertionError("x")])
-async def test_a_completion_that_breaks_off_stops_the_node(error: Exception) -> None:
-    """What it should have begun, nobody would begin again; the agent ends at these."""
+async def test_exception_in_a_callback_stops_the_node(error: Exception) -> None:
+    """The work that the callback should have started would never start. The agent exits on these errors."""
     loop = asyncio.get_running_loop()
     seen: asyncio.Queue[Exception] = asyncio.Queue()
     loop.set_exception_handler(lambda _, context: seen.put_nowait(context["exception"]))
@@ -77,7 +77,7 @@ async def test_a_completion_that_breaks_off_stops_the_node(error: Exception) -> 
     assert error in (found, found.__cause__)
 
 
-async def test_close_finishes_the_jobs_that_wait_and_refuses_others() -> None:
+async def test_close_finishes_queued_jobs_and_rejects_new_ones() -> None:
     worker = ThreadWorker(asyncio.get_running_loop(), jobs_max=3)
     results: asyncio.Queue[tuple[int | None, KvnodeError | None]] = asyncio.Queue()
     gate = threading.Event()
@@ -96,5 +96,5 @@ async def test_close_finishes_the_jobs_that_wait_and_refuses_others() -> None:
     values = [value for value, error in found if error is None]
     refused = [error for _, error in found if error is not None]
     assert 1 in values
-    assert len(values) in (3, 4)  # the first job may still have counted as a waiting one
+    assert len(values) in (3, 4)  # the first job may still have counted as queued
     assert all(isinstance(e, Overloaded) and e.took_effect == "no" for e in refused)

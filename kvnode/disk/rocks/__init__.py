@@ -1,19 +1,21 @@
 """The state machine's rows on disk: an ordered map in RocksDB.
 
-``RocksEngine`` keeps the contract of ``kvnode.store.engine``; ``RocksEngineFactory`` knows which engine of a
-directory is the current one. The Raft log decides what is durable: a machine that crashes may lose the
-last batches here, never one of them alone, and they are applied again from the log (RC-10).
+``RocksEngine`` implements the interface of ``kvnode.store.engine``, and ``RocksEngineFactory`` tracks
+which engine in a directory is current. Durability comes from the Raft log. A machine crash may lose the
+most recent batches here, but never one in the middle, and they are applied again from the log (RC-10).
 
-RocksDB does not notice every loss, and these are found here when an engine is opened:
+RocksDB mishandles two kinds of corruption, so they are checked when an engine is opened:
 
-- a manifest without its end leaves a hole in the middle of the data: ``milestones``;
-- a record of a type that only recycled files have would be read for ever: ``records``.
+- A truncated manifest leaves a hole in the middle of the data: see ``milestones``.
+- A record with a type that only recycled files use makes RocksDB loop forever: see ``file_check``.
 
-``lock`` opens an engine also where the file system has no locks; ``batches`` adds large batches in steps,
-and very large ones become a ``table``, after ``sorting``.
-``recent`` keeps single keys in memory, as far as ``memory`` finds some to spare.
-``gaps`` lets scans jump over deleted rows.
-``priority`` lets compaction and long jobs give way to requests.
+The other modules:
+
+- ``lock`` opens an engine on a file system without locks.
+- ``batches`` builds large batches in steps. Very large ones become an SST file (``table``, ``sorting``).
+- ``row_cache`` caches individual keys in the spare memory that ``memory`` finds.
+- ``deleted_ranges`` lets scans skip deleted rows.
+- ``priority`` makes compaction and long jobs yield to requests.
 """
 
 from kvnode.disk.rocks.engine import RocksEngine

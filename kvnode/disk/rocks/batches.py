@@ -1,4 +1,4 @@
-"""Large batches on their way into RocksDB, a few rows at a time."""
+"""Adds rows to RocksDB write batches."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from kvnode.store.engine import Write
 PART_ROWS: Final = 20
 """Rows added to a large batch in one step."""
 WRITE_OVERHEAD: Final = 64
-"""Bytes counted per write besides key and value; more than the buffer needs, so that miles are short."""
+"""Bytes counted per write in addition to its key and value. This overestimates the use of the write
+buffer, so that milestones are written often enough.
+"""
 
 
 def add_rows(writes: Any, batch: Iterable[Write]) -> int:
-    """Add to a batch of RocksDB's; return about how many bytes of a write buffer that takes."""
+    """Add rows to a RocksDB batch, and return approximately how many bytes of a write buffer they use."""
     size = 0
     for key, value in batch:
         if value is None:

@@ -1,7 +1,8 @@
-"""Ranges in which a scan has found nothing but deleted rows: the next scan begins behind them.
+"""Tracks key ranges that contain only deleted rows (gaps), so that later scans can skip them.
 
-RocksDB walks over deleted rows one by one, 0.3 µs each, until it has compacted them. Whatever is read from
-its front and deleted there would cost more each time: the history, tombstones, a client's queue of keys.
+Until it compacts them, RocksDB steps over deleted rows one by one, at 0.3 µs each. Data that is read
+and deleted at its front, such as the history, tombstones or a client's queue of keys, would become
+slower to read with every deletion.
 """
 
 from __future__ import annotations
@@ -14,16 +15,16 @@ from kvnode.disk.rocks.row_cache import FOLLOWED_MAX
 from kvnode.store.engine import Write
 
 SLOW_S = 0.0005
-"""A scan that takes so long to its first row has met a gap that is worth knowing."""
+"""A gap is recorded only if the scan took at least this long to reach its first row."""
 GAPS_MAX: Final = 4
-"""Among keys with the same first byte: each row that is written there is compared with them."""
+"""The number of gaps that are tracked per first key byte. Every written row is compared with them."""
 
 
 class Gaps:
-    """Those of one engine. One thread writes; any may scan.
+    """The known gaps of one engine. One thread writes, and any thread may scan.
 
     Attributes:
-        batches: How many were written.
+        batches: The number of batches written so far.
     """
 
     __slots__ = ("_gaps", "_lock", "batches")
@@ -32,10 +33,12 @@ class Gaps:
         self.batches = 0
         self._lock = Lock()
         self._gaps: dict[int, list[tuple[bytes, bytes]]] = {}
-        """By first byte: start and stop, the newest last. A list is replaced, never changed."""
+        """The (start, stop) of each gap by first key byte, newest last. Lists are replaced, never
+        mutated.
+        """
 
     def skip(self, start: bytes) -> bytes:
-        """Return where a scan from ``start`` may begin instead."""
+        """Return the key at which a scan from ``start`` can begin without missing a row."""
         gaps = self._gaps.get(start[0]) if start else None
         if gaps is not None:
             for low, high in gaps:
@@ -44,7 +47,7 @@ class Gaps:
         return start
 
     def found(self, start: bytes, stop: bytes, took_s: float, batches: int) -> None:
-        """Hear that no row was in ``[start, stop)`` when so many batches had been written."""
+        """Record that ``[start, stop)`` was empty after ``batches`` batches had been written."""
         if took_s < SLOW_S or not b"" < start < min(stop, b"\xff"):
             return
         first = start[0]
@@ -61,7 +64,7 @@ class Gaps:
             self._gaps[first] = [*others[1 - GAPS_MAX :], (start, stop)]
 
     def update(self, batch: Collection[Write]) -> None:
-        """Follow a batch that the engine has taken: a gap ends at the first row that was written there."""
+        """Account for a written batch: a gap now ends at the first row that was written inside it."""
         if len(batch) > FOLLOWED_MAX:
             self.forget()
             return
@@ -80,7 +83,7 @@ class Gaps:
                 return
 
     def forget(self) -> None:
-        """Hear that rows may have come anywhere."""
+        """Discard all gaps, because rows may have been written anywhere."""
         with self._lock:
             self.batches += 1
             self._gaps = {}

@@ -1,22 +1,21 @@
-"""The state engine on disk: RocksDB through ``rocksdict`` in raw mode.
+"""The state engine on disk: RocksDB, through ``rocksdict`` in raw mode.
 
-Writes go to RocksDB's own write-ahead log without a sync: a crash of the process loses nothing, a crash
-of the machine a suffix of the batches, which the Raft log replays (RC-10). RocksDB's checksums are on
-and checked on every block read. Every ``rocksdict`` exception is translated here and nowhere else.
+Writes go to RocksDB's write-ahead log without a sync. A process crash loses nothing. A machine crash
+loses the most recent batches, which are replayed from the Raft log (RC-10). RocksDB verifies its
+checksums on every block read. All ``rocksdict`` exceptions are translated in this module.
 
-A live iterator keeps RocksDB, and with it the directory's lock, open even after ``close``; so iterators
-live inside generators that end with the call that needed them, and ``close`` releases the snapshots
-that are still open.
+A live iterator keeps RocksDB open, and its directory locked, even after ``close``. Iterators therefore
+live inside generators that end with the call that needs them, and ``close`` releases all open
+snapshots.
 
-What ``rocksdict`` 0.3.29 does not do, found by the contract test and worked around here: iterators of its
-``Snapshot`` see later writes, so ours scans with a plain iterator, which does keep its moment;
-``set_iterate_lower_bound`` sets the upper bound; ``Rdict.items`` takes an unreadable block for the end
-of the data. Measurements: ``kvnode/store/DESIGN.md``.
+This module works around three defects of ``rocksdict`` 0.3.29. Iterators of its ``Snapshot`` see later
+writes, so ``RocksSnapshot`` scans with a plain iterator, which does not. ``set_iterate_lower_bound``
+sets the upper bound. ``Rdict.items`` treats an unreadable block as the end of the data. Measurements
+are in ``kvnode/store/DESIGN.md``.
 
-What RocksDB does not notice: a manifest that lost its end. It takes that for an older state, opens the
-tables that this one names, and replays the newest write-ahead log on top, whatever was flushed in
-between. The result has the newest applied index and a hole in its middle. So each engine leaves
-*milestones* among its rows, see ``Milestones``.
+RocksDB does not detect a truncated manifest. It opens the older set of tables that the manifest names
+and replays the newest write-ahead log on top, skipping anything that was flushed in between. The result
+has the newest applied index but a hole in the middle. ``Milestones`` detects this.
 """
 
 from __future__ import annotations
@@ -68,23 +67,25 @@ _MEMORY: Final = {
     "block_cache": "rocksdb.block-cache-usage",
     "tables": "rocksdb.estimate-table-readers-mem",
 }
-"""What takes memory, and the property that says how much."""
+"""The RocksDB property that reports each kind of memory use."""
 
 RECLAIM_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Tables beyond this are left to ordinary compaction."""
+"""``reclaim`` does nothing if the SST files are larger than this; ordinary compaction handles them."""
 RECLAIM_SPARE_BYTES: Final = 1024 * 1024
 WRITE_BUFFER_BYTES_MIN: Final = 64 * 1024
-"""RocksDB raises anything lower to this."""
+"""RocksDB raises any smaller write buffer size to this."""
 
 _KEY: Final = itemgetter(0)
 
 TABLE_BYTES: Final = 4 * 1024 * 1024
-"""A batch of so many bytes becomes a table: it would hold the interpreter for some 50 ms."""
+"""A batch of this size is written as an SST file, because a write would hold the GIL for about 50 ms."""
 TABLE_BLOCK_BYTES: Final = 16 * 1024
-"""Its end, with the index of blocks, is written in one step that holds the interpreter: 4 ms for two million
-rows. So until it is compacted its blocks are larger, and it has no bloom filter, which would take 0.6 s."""
+"""The block size of such SST files. Their block index is written in one step that holds the GIL, for 4
+ms with two million rows. So until they are compacted, they have larger blocks and no bloom filter,
+which would take 0.6 s.
+"""
 TABLE_NAME: Final = "batch"
-"""Files of tables that are being written begin like this; RocksDB does not look at them."""
+"""The name prefix of SST files that are being written. RocksDB ignores these files."""
 
 
 def _options(config: Config, *, create: bool) -> Options:
@@ -96,17 +97,19 @@ def _options(config: Config, *, create: bool) -> Options:
     options.set_write_buffer_size(buffer)
     options.set_max_write_buffer_number(3)
     options.set_max_total_wal_size(2 * buffer)
-    # The first corrupt record ends the replay: what follows it would have a gap before it. That the
-    # state is then older than the Raft log's base is for the replica to see (RC-10).
+    # Stop the replay at the first corrupt record, because continuing would leave a gap. The replica
+    # checks whether the resulting state is older than the Raft log's base (RC-10).
     options.set_wal_recovery_mode(DBRecoveryMode.point_in_time())
     options.set_target_file_size_base(max(buffer, 256 * 1024))
     options.set_max_bytes_for_level_base(4 * max(buffer, 256 * 1024))
-    # A stalled write would stall the event loop, holding the interpreter: stall late.
+    # A RocksDB write stall would block the event loop while holding the GIL, so stall as late as
+    # possible.
     options.set_level_zero_file_num_compaction_trigger(4)
     options.set_level_zero_slowdown_writes_trigger(64)
     options.set_level_zero_stop_writes_trigger(128)
     options.set_max_background_jobs(2)
-    # Else whoever drops the last view of old tables removes their files: the event loop waited up to 0.2 s.
+    # Otherwise, closing the last view of old tables deletes their files, which blocked the loop for up
+    # to 0.2 s.
     options.set_avoid_unnecessary_blocking_io(True)
     options.set_bytes_per_sync(1024 * 1024)
     options.set_compression_type(DBCompressionType.lz4())
@@ -118,14 +121,14 @@ def _options(config: Config, *, create: bool) -> Options:
     options.set_stats_persist_period_sec(0)
     table = BlockBasedOptions()
     table.set_block_cache(Cache(config.block_cache_bytes))
-    # Most gets of a growing store are for keys that are not there yet.
+    # In a growing store, most reads are for keys that do not exist yet.
     table.set_bloom_filter(10, False)
     options.set_block_based_table_factory(table)
     return options
 
 
 def _translate(error: Exception, what: str) -> MustStop:
-    """Translate an error of RocksDB, which can only be recognized by its text."""
+    """Translate a RocksDB error. Its kind can only be recognized from its message."""
     text = str(error)
     if "lock hold by" in text or "While lock file" in text:
         return DirectoryInUse(f"{what}: {text}")
@@ -133,14 +136,14 @@ def _translate(error: Exception, what: str) -> MustStop:
         return DiskFull(f"{what}: {text}")
     if text.startswith(("Corruption", "Invalid argument", "NotFound", "Not implemented")):
         return CorruptLog(f"{what}: {text}")
-    if "No such file or directory" in text:  # one of the engine's own: it was there (RC-73)
+    if "No such file or directory" in text:  # one of the engine's files has been lost (RC-73)
         return CorruptLog(f"{what}: {text}")
     if isinstance(error, (DbClosedError, RuntimeError, TypeError, KeyError)):
         return InvariantBroken(f"{what}: {text}")
     return DiskFailed(f"{what}: {text}")
 
 
-def _refused(error: Exception, path: Path) -> MustStop:
+def _open_error(error: Exception, path: Path) -> MustStop:
     return _translate(error, f"the state engine in {path} could not be opened")
 
 
@@ -148,7 +151,7 @@ OnCorrupt = Callable[[CorruptLog], None]
 
 
 def nobody(_error: CorruptLog) -> None:
-    """The exception is enough."""
+    """Do nothing. This is the default ``on_corrupt`` callback."""
 
 
 def _rows(
@@ -159,7 +162,7 @@ def _rows(
     *,
     reverse: bool,
 ) -> Rows:
-    """Walk a positioned iterator to the end of the range; drop it however the walk ends."""
+    """Yield rows from a positioned iterator up to the end of the range."""
     try:
         valid, key, value = iterator.valid, iterator.key, iterator.value
         step = iterator.prev if reverse else iterator.next
@@ -169,8 +172,8 @@ def _rows(
                 return
             yield raw, value()
             step()
-        # An unreadable block only ends the walk: without this look it would pass for the end of
-        # the data (RC-71). That is also why ``Rdict.items``, which does not look, is not used.
+        # An unreadable block just ends the iteration, and without this check it would look like the end
+        # of the data (RC-71). ``Rdict.items`` omits the check, so it is not used.
         iterator.status()
     except Exception as error:
         raise failed(error, "the state engine could not be scanned") from error
@@ -198,24 +201,25 @@ def _open(held: Any) -> Any:
 
 
 class RocksSnapshot:
-    """A consistent view of one moment; may be read in another thread.
+    """A consistent point-in-time view, which may be read from another thread.
 
-    Scans use one RocksDB iterator, so one at a time: opening another moves the first one. That iterator has
-    no upper bound: each step goes on to the next row that is alive, over any number of deleted ones, 0.3 µs
-    each. So the engine itself is scanned for as long as nothing was written to it; most views end before.
+    All scans share one RocksDB iterator, so only one scan can be open at a time. That iterator has no
+    upper bound: each step continues to the next live row across any number of deleted ones, at 0.3 µs
+    each. So until the engine is next written to, scans use the engine itself. Most views are closed
+    before that.
     """
 
     __slots__ = ("_engine", "_iterator", "_rows", "_writes")
 
     def __init__(self, engine: RocksEngine, database: Any) -> None:
-        """Keep the present moment of an engine, whose RocksDB is ``database``."""
+        """Capture the current state of ``engine``, whose RocksDB handle is ``database``."""
         self._engine = engine
         self._iterator: Any = database.iter()
         self._rows: Any = database.snapshot()
         self._writes = engine.writes
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value, or None, see ``EngineSnapshot``."""
+        """Return the value of a key, or None if it does not exist."""
         rows = _open(self._rows)
         try:
             value: bytes = rows[key]
@@ -226,11 +230,11 @@ class RocksSnapshot:
         return value
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
-        """Yield ``[start, stop)``, see ``EngineSnapshot``."""
+        """Yield the rows in ``[start, stop)``."""
         engine, iterator = self._engine, _open(self._iterator)
         if engine.writes == self._writes:
             rows = engine.scan(start, stop, reverse=reverse)
-            if engine.writes == self._writes:  # this may be another thread than the one that writes
+            if engine.writes == self._writes:  # another thread may have written in the meantime
                 return rows
         return engine.walk(iterator, start, OWN if stop is None else stop, reverse=reverse)
 
@@ -242,12 +246,12 @@ class RocksSnapshot:
 
 
 class RocksEngine:
-    """An ordered map in a directory, see ``Engine``.
+    """Implements ``kvnode.store.engine.Engine`` on a RocksDB directory.
 
     Attributes:
         path: The directory.
-        snapshots: Those that are open.
-        writes: How many have begun.
+        snapshots: The open snapshots.
+        writes: The number of writes that have started.
     """
 
     __slots__ = (
@@ -273,14 +277,20 @@ class RocksEngine:
         on_close: Callable[[], None] | None = None,
         on_corrupt: OnCorrupt = nobody,
     ) -> None:
-        """Open a directory, or make it: with ``create`` it must not hold an engine yet, without it
-        must. ``on_close`` is called once, after the engine was closed. ``on_corrupt`` hears of each
-        damage that an open engine meets, in whatever thread, before the exception is raised.
+        """Open or create an engine.
+
+        Args:
+            path: The directory.
+            config: Provides the buffer and cache sizes.
+            create: If True, the directory must not hold an engine yet. If False, it must.
+            on_close: Called once, after the engine has been closed.
+            on_corrupt: Called whenever the open engine finds corruption, on the thread that found it
+                and before the exception is raised.
 
         Raises:
-            CorruptLog: Nothing readable is there, or some of what was written is missing.
-            DirectoryInUse: Another engine has it open.
-            DiskFailed: The operating system refused; ``DiskFull`` when there is no space.
+            CorruptLog: The directory holds no readable engine, or written data is missing.
+            DirectoryInUse: Another engine has the directory open.
+            DiskFailed: A system call failed. ``DiskFull`` if there is no space.
         """
         self.path = path
         self._on_close = on_close
@@ -300,28 +310,28 @@ class RocksEngine:
         except CorruptLog:
             raise
         except Exception as error:
-            raise _refused(error, path) from error
+            raise _open_error(error, path) from error
         try:
             newest = Milestones.read(self._db, path)
         except Exception as error:
-            self.close()  # whoever sets the damaged files aside begins again in the same place
+            self.close()  # after a quarantine, a new engine is created at the same path
             if isinstance(error, CorruptLog):
                 raise
-            raise _refused(error, path) from error
+            raise _open_error(error, path) from error
         lower_compaction()
         self._milestones = Milestones(
             max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN), newest
         )
 
     def failed(self, error: Exception, what: str) -> MustStop:
-        """Translate an error; damage is told to whoever must stop the node, whoever ran into it."""
+        """Translate an error. Corruption also goes to ``on_corrupt``, in case the caller swallows it."""
         stop = _translate(error, f"{what} (in {self.path})")
         if isinstance(stop, CorruptLog):
             self._on_corrupt(stop)
         return stop
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value, or None."""
+        """Return the value of a key, or None if it does not exist."""
         recent = self._recent.get(key)
         if recent is not None:
             return recent
@@ -333,7 +343,7 @@ class RocksEngine:
         return value
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
-        """Yield ``[start, stop)``, see ``Engine``."""
+        """Yield the rows in ``[start, stop)``."""
         if stop is None:
             stop = OWN
         batches = self._gaps.batches
@@ -343,14 +353,15 @@ class RocksEngine:
             return _empty()
         try:
             options = ReadOptions()
-            # Else the step behind the last row would walk over deleted rows to the next live one.
+            # Without a bound, the step after the last row would cross deleted rows to the next live
+            # one.
             options.set_iterate_upper_bound(stop)
             iterator = self._db.iter(options)
             began = perf_counter()
             _seek(iterator, start, stop, reverse=reverse)
             if not reverse:
                 took_s = perf_counter() - began
-                iterator.status()  # an unreadable block is no gap
+                iterator.status()  # an unreadable block must not be recorded as a gap
                 self._gaps.found(
                     start, iterator.key() if iterator.valid() else stop, took_s, batches
                 )
@@ -359,7 +370,7 @@ class RocksEngine:
         return _rows(iterator, start, stop, self.failed, reverse=reverse)
 
     def walk(self, iterator: Any, start: bytes, stop: bytes, *, reverse: bool) -> Rows:
-        """Yield ``[start, stop)`` as an iterator sees it."""
+        """Yield the rows in ``[start, stop)`` from an existing iterator."""
         try:
             _seek(iterator, start, stop, reverse=reverse)
         except Exception as error:
@@ -367,12 +378,12 @@ class RocksEngine:
         return _rows(iterator, start, stop, self.failed, reverse=reverse)
 
     def write(self, batch: Sequence[Write]) -> None:
-        """Apply a batch; not synced."""
+        """Apply a batch without syncing it."""
         try:
             writes = WriteBatch(raw_mode=True)
-            # In order RocksDB finds their places sooner; of equal keys the later one stays behind.
+            # RocksDB inserts sorted keys faster. The sort is stable, so the last write of a key wins.
             self._commit(writes, add_rows(writes, sorted(batch, key=_KEY)))
-            self._follow(batch)
+            self._update_caches(batch)
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error
 
@@ -381,13 +392,15 @@ class RocksEngine:
         self.writes += 1
         self._db.write(writes)
 
-    def _follow(self, batch: Collection[Write]) -> None:
+    def _update_caches(self, batch: Collection[Write]) -> None:
         self._gaps.update(batch)
         self._recent.update(batch)
 
     def note_empty(self, start: bytes, stop: bytes) -> None:
-        """Lay one mark over the deleted rows of a range: else each scan there walks over all of them until
-        they are compacted, which a quiet engine never does.
+        """Cover a range of deleted rows with one range tombstone.
+
+        Otherwise every scan there steps over all of them until they are compacted, which an idle engine
+        never does.
         """
         try:
             writes = WriteBatch(raw_mode=True)
@@ -397,8 +410,10 @@ class RocksEngine:
             raise self.failed(error, "the state engine could not be written") from error
 
     def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
-        """Apply a large batch. RocksDB takes a batch in one go, about 1 µs a row, and the interpreter is
-        held meanwhile; so a very large one becomes a table, which RocksDB takes at once.
+        """Apply a large batch in steps.
+
+        RocksDB applies a batch in one call, which holds the GIL for about 1 µs per row. A very large
+        batch is therefore written as an SST file, which RocksDB ingests almost instantly.
         """
         try:
             if isinstance(prepared, Table):
@@ -412,7 +427,7 @@ class RocksEngine:
                 yield
             if 0 < size < TABLE_BYTES:
                 self._commit(writes, size)
-                self._follow(batch)
+                self._update_caches(batch)
             else:
                 del writes
                 yield from self._write_table(batch)
@@ -422,7 +437,7 @@ class RocksEngine:
             raise self.failed(error, "the state engine could not be written") from error
 
     def preparing(self, batch: Iterable[Write]) -> Steps[Table]:
-        """Write a table that ``writing`` takes in."""
+        """Write a batch to an SST file, in steps, for a later call of ``writing`` to ingest."""
         table = self._new_table()
         try:
             yield from table.add(batch)
@@ -435,10 +450,9 @@ class RocksEngine:
         return table
 
     def _write_table(self, batch: Collection[Write], *below: Table) -> Steps[None]:
-        """Write a table beside the others, and add it to them in one step, with those that are to be
-        ``below`` it.
+        """Write an SST file and ingest it in one step, on top of the files in ``below``.
 
-        What was written before is flushed into tables first, so a crash still loses no batch alone.
+        Earlier writes are flushed first, so a crash still cannot lose a batch in the middle.
         """
         with closing(self._new_table()) as table:
             yield from table.add(batch)
@@ -461,18 +475,18 @@ class RocksEngine:
         return Table(self.path / f"{TABLE_NAME}-{self._tables}", options)
 
     def _complete(self, table: Table) -> None:
-        """Flush everything that was written before, and complete a table. Any thread may do it."""
+        """Flush all earlier writes and complete an SST file. May run on any thread."""
         try:
             table.complete(self._db.flush)
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error
 
     def flush(self) -> None:
-        """Sync RocksDB's write-ahead log, and with it everything written so far.
+        """Sync RocksDB's write-ahead log, which makes all writes so far durable.
 
-        This is one ``fdatasync`` of each log file not synced yet, and an ``fsync`` of the directory
-        for new ones (seen with strace); the interpreter is free meanwhile. Flushing the write buffers
-        into tables instead would be as durable and a hundred times as slow.
+        This is one ``fdatasync`` per unsynced log file, plus an ``fsync`` of the directory for new
+        files. The GIL is released meanwhile. Flushing the write buffers to SST files would be no more
+        durable, and a hundred times slower.
         """
         try:
             self._db.flush_wal(True)
@@ -480,17 +494,18 @@ class RocksEngine:
         except Exception as error:
             raise self.failed(error, "the state engine could not be synced") from error
         if failed:
-            raise DiskFailed(f"the state engine counts {failed} failed background writes")
+            raise DiskFailed(f"the state engine reports {failed} failed background writes")
 
     def reclaim(self, free: int) -> None:
-        """Give the space of deleted rows back, from any thread, where that cannot fill the volume.
+        """Compact the engine to free the space of deleted rows, unless that could fill the volume.
 
-        The tables are rewritten beside the old ones, so all that is alive must fit into ``free`` bytes with
-        room to spare. What is alive is counted by looking at it, which bounds this to small volumes; on a
-        large one the part that a reserve is for is small, and compaction comes to it by itself.
+        New SST files are written before the old ones are removed, so the live data must fit into
+        ``free`` bytes with a margin. Live data is measured with a full scan, which limits this to small
+        engines. On a large volume the deleted rows matter less, and ordinary compaction handles them.
+        May run on any thread.
 
         Raises:
-            MustStop: The disk failed, or damage was met.
+            MustStop: The disk failed, or corruption was found.
         """
         try:
             if (
@@ -507,21 +522,21 @@ class RocksEngine:
             self._db.flush()
             self._db.compact_range(None, None)
         except DbClosedError:
-            return  # a restore has just put another engine in this one's place
+            return  # a restore has just replaced this engine
         except MustStop:
             raise
         except Exception as error:
             raise self.failed(error, "the state engine could not be compacted") from error
 
     def memory(self) -> dict[str, int]:
-        """Return the bytes that each kind of RocksDB's memory takes; nothing once it is closed."""
+        """Return the memory use in bytes by kind, or an empty dict if the engine is closed."""
         with suppress(DbClosedError):
             found = {kind: self._db.property_int_value(name) or 0 for kind, name in _MEMORY.items()}
             return found | {"recent_keys": self._recent.size}
         return {}
 
     def snapshot(self) -> RocksSnapshot:
-        """Open a consistent view of this moment."""
+        """Open a consistent view of the current state."""
         try:
             snapshot = RocksSnapshot(self, self._db)
         except Exception as error:
@@ -532,9 +547,9 @@ class RocksEngine:
     def close(self) -> None:
         """Close the engine and its snapshots, and release the directory.
 
-        ``rocksdict`` flushes the write buffers into tables on the way and waits for background work, so
-        this may take a while. Nobody may rely on that flush, so its failure is no failure of ours:
-        what is damaged is found by whoever reads it.
+        ``rocksdict`` flushes the write buffers and waits for background work, so this may take a while.
+        Nothing relies on that flush, so its errors are ignored. Any corruption is found by the next
+        reader.
         """
         if self._closed:
             return
@@ -545,14 +560,14 @@ class RocksEngine:
         database, self._db = self._db, _CLOSED
         with suppress(Exception):
             database.close()
-        # When its flush failed it is still open: dropping the last reference closes it.
+        # If the flush failed, the database is still open. Dropping the last reference closes it.
         del database
         if self._on_close is not None:
             self._on_close()
 
 
 class _Closed:
-    """Stands where the database was."""
+    """Replaces the database after ``close``, and raises on any use."""
 
     def __getattr__(self, name: str) -> Any:
         raise DbClosedError("the engine is closed")

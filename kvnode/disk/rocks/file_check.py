@@ -1,9 +1,9 @@
-"""RocksDB's manifest and write-ahead logs, looked at before it reads them.
+"""Checks RocksDB's manifest and write-ahead logs before RocksDB reads them.
 
-One flipped bit makes RocksDB 9.8 read for ever: a record whose type says that its file is a recycled one,
-where the records before it said nothing of the kind, is found bad, is not passed over, and is read again
-(facebook/rocksdb#13333). Meanwhile nothing else runs in the process. We recycle no files, so such a record is
-damage, and can be told before (RC-71).
+One flipped bit can make RocksDB 9.8 loop forever and block the whole process. If a record has a type
+that is reserved for recycled files but the earlier records do not, RocksDB rejects it and reads it
+again instead of skipping it (facebook/rocksdb#13333). kvnode never recycles files, so such a record is
+corruption and can be detected in advance (RC-71).
 
 Format: https://github.com/facebook/rocksdb/wiki/Write-Ahead-Log-File-Format
 """
@@ -19,41 +19,45 @@ from kvnode.errors import CorruptLog
 _BLOCK_BYTES: Final = 32 * 1024
 _HEADER: Final = Struct("<IHB")  # masked checksum, bytes of payload, type
 _TYPE_MAX: Final = 4
-"""Nothing, whole, first, middle, last. The others are for recycled or compressed files: we have none."""
+"""Types 0 to 4 are zero, full, first, middle and last. Higher types are for recycled or compressed
+files.
+"""
 _MASK_DELTA: Final = 0xA282EAD8
 
 
 def check_records(directory: Path) -> None:
-    """Raise ``CorruptLog`` when a file of an engine that is closed would keep RocksDB reading for ever.
+    """Raise ``CorruptLog`` if a file of a closed engine would make RocksDB loop forever.
 
-    All else that is wrong with them is RocksDB's to find. Raises ``OSError`` as reading does.
+    Other corruption is left to RocksDB. Read errors are raised as ``OSError``.
     """
     for path in (*directory.glob("MANIFEST-*"), *directory.glob("*.log")):
         with path.open("rb") as file:
             offset = 0
             while block := file.read(_BLOCK_BYTES):
-                at = _strange_record(block)
+                at = _find_invalid_type(block)
                 if at is not None:
-                    raise CorruptLog(f"{path}: the record at {offset + at} is of no type in use")
+                    raise CorruptLog(f"{path}: the record at {offset + at} has an invalid type")
                 offset += len(block)
 
 
-def _strange_record(block: bytes) -> int | None:
-    """Where in a block a record begins that RocksDB would get to, of a type that we have none of."""
+def _find_invalid_type(block: bytes) -> int | None:
+    """Return the offset of a record with an invalid type that RocksDB would reach, or None."""
     at = 0
     while at + _HEADER.size <= len(block):
         _, size, kind = _HEADER.unpack_from(block, at)
         if kind > _TYPE_MAX:
-            return at if _is_whole(block, at) else None
+            return at if _is_valid_until(block, at) else None
         if not size and not kind:
             return None  # the rest is empty
         at += _HEADER.size + size
     return None
 
 
-def _is_whole(block: bytes, end: int) -> bool:
-    """Whether the records before ``end`` are valid. Behind a bad one RocksDB leaves the block: a write that a
-    power cut has torn may make anything look like a record there.
+def _is_valid_until(block: bytes, end: int) -> bool:
+    """Return whether all records before ``end`` are valid.
+
+    RocksDB skips the rest of a block after a bad record. After a torn write, those bytes may look like
+    anything.
     """
     at = 0
     while at < end:
@@ -82,7 +86,7 @@ _TABLE: Final = _crc32c_table()
 
 
 def _crc32c(data: bytes) -> int:
-    """RFC 3720, appendix B.4; plain, for at most one block of a damaged file."""
+    """Compute CRC-32C (RFC 3720, appendix B.4). Slow, but used for at most one block of a corrupt file."""
     crc = 0xFFFFFFFF
     for byte in data:
         crc = crc >> 8 ^ _TABLE[(crc ^ byte) & 0xFF]

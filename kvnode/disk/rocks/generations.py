@@ -1,4 +1,4 @@
-"""Which engine is the current one: a restore builds the next beside it, and then takes its place."""
+"""Tracks the current engine. A restore builds the next generation alongside it, and then switches over."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ _CURRENT_NEW: Final = "CURRENT.new"
 
 
 class RocksEngineFactory:
-    """Generations of engines in one directory, see ``EngineFactory``.
+    """Implements ``EngineFactory`` with numbered generations of engines in one directory.
 
-    ``directory/CURRENT`` names the current generation, and ``directory/<n>/`` holds it. ``CURRENT`` is
-    replaced whole: written beside, synced, renamed, the directory synced (RC-9). A generation that
-    it does not name is a left-over and is removed. Every method may be slow.
+    ``directory/CURRENT`` names the current generation, which is stored in ``directory/<n>/``.
+    ``CURRENT`` is replaced atomically (RC-9). Any other generation is a leftover and is removed. Every
+    method may be slow.
     """
 
     def __init__(
@@ -30,8 +30,9 @@ class RocksEngineFactory:
         config: Config | None = None,
         on_corrupt: OnCorrupt = nobody,
     ) -> None:
-        """Use ``directory``, which is made when it is missing; its parent must exist. For
-        ``on_corrupt`` see ``RocksEngine``.
+        """Use ``directory``, which is created if it is missing. Its parent must exist.
+
+        ``on_corrupt`` is passed to each ``RocksEngine``.
         """
         self._directory = directory
         self._on_corrupt = on_corrupt
@@ -40,13 +41,13 @@ class RocksEngineFactory:
         self._next = 0
 
     def open_current(self) -> RocksEngine:
-        """Open the current generation, or make the first one in an empty directory.
+        """Open the current generation, or create the first one in an empty directory.
 
         Raises:
-            CorruptLog: ``CURRENT`` or the generation that it names is unreadable or missing, or there
-                is data that no ``CURRENT`` names. Never taken for an empty directory (RC-50).
-            DirectoryInUse: Another engine has it open.
-            DiskFailed: The operating system refused.
+            CorruptLog: ``CURRENT`` or the generation that it names is unreadable or missing. Data
+                without a ``CURRENT`` file is never treated as an empty directory (RC-50).
+            DirectoryInUse: Another engine has the directory open.
+            DiskFailed: A system call failed.
         """
         try:
             if self._directory.exists():
@@ -54,9 +55,9 @@ class RocksEngineFactory:
             if not self._current:
                 return self._create_first()
             if not self._path(self._current).is_dir():
-                raise CorruptLog(f"{self._directory} misses its current state, {self._current}")
+                raise CorruptLog(f"{self._directory}: generation {self._current} is missing")
             engine = self._open(self._current, create=False)
-            self._remove_left_overs()
+            self._remove_leftovers()
         except OSError as error:
             raise DiskFailed(
                 f"the state in {self._directory} could not be opened: {error}"
@@ -64,18 +65,18 @@ class RocksEngineFactory:
         return engine
 
     def create_next(self) -> RocksEngine:
-        """Create an empty engine beside the current one, removing what an earlier try left."""
-        assert self._current, "open_current comes first"
+        """Create an empty engine alongside the current one, and remove leftovers of earlier attempts."""
+        assert self._current, "call open_current first"
         try:
-            self._remove_left_overs()
+            self._remove_leftovers()
             self._next = self._current + 1
             return self._open(self._next, create=True)
         except OSError as error:
-            raise DiskFailed(f"no new state could be made in {self._directory}: {error}") from error
+            raise DiskFailed(f"cannot create a new state in {self._directory}: {error}") from error
 
     def switch_to_next(self) -> None:
-        """Make the one from ``create_next`` current, durably. It must have been flushed."""
-        assert self._next, "create_next comes first"
+        """Durably switch to the engine from ``create_next``. It must have been flushed."""
+        assert self._next, "call create_next first"
         try:
             self._write_current(self._next)
         except OSError as error:
@@ -121,29 +122,29 @@ class RocksEngineFactory:
         return int(text)
 
     def _clear_unfinished(self) -> None:
-        """Remove what a crash during the very first start left: an engine without any data."""
+        """Remove an empty engine that a crash during the first start left behind."""
         for path in self._generations():
             if any(
                 file.suffix == ".sst" or (file.suffix == ".log" and file.stat().st_size)
                 for file in path.iterdir()
             ):
-                raise CorruptLog(f"{path} holds data, but {_CURRENT} beside it is missing")
+                raise CorruptLog(f"{path} holds data, but the {_CURRENT} file is missing")
         for path in self._generations():
             shutil.rmtree(path)
 
     def _write_current(self, generation: int) -> None:
-        beside = self._directory / _CURRENT_NEW
-        with beside.open("w", encoding="ascii") as file:
+        temporary = self._directory / _CURRENT_NEW
+        with temporary.open("w", encoding="ascii") as file:
             file.write(f"{generation}\n")
             file.flush()
             os.fsync(file.fileno())
-        beside.rename(self._directory / _CURRENT)
+        temporary.rename(self._directory / _CURRENT)
         sync_path(self._directory)
 
     def _generations(self) -> list[Path]:
         return sorted(p for p in self._directory.iterdir() if p.name.isdecimal() and p.is_dir())
 
-    def _remove_left_overs(self) -> None:
+    def _remove_leftovers(self) -> None:
         for path in self._generations():
             if path != self._path(self._current):
                 shutil.rmtree(path)

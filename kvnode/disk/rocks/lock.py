@@ -1,7 +1,7 @@
-"""Opens RocksDB also where the file system has no locks.
+"""Opens RocksDB even on a file system without locks.
 
-RocksDB insists on a lock of its own and has no switch for it. Who may use a data directory is decided before,
-by ``lock``; so there RocksDB gets a lock file that lies in memory.
+RocksDB always takes its own file lock. ``kvnode.disk.lock`` already protects the data directory, so on
+such a file system RocksDB gets a lock file in memory.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ from kvnode.disk.lock import UNSUPPORTED
 
 
 def open_anywhere(path: Path, options: Callable[[], Options]) -> Rdict:
-    """Open a directory; raises what ``Rdict`` does, and ``OSError`` without symbolic links either."""
+    """Open a database. Raises the errors of ``Rdict``, or ``OSError`` if symbolic links are unsupported
+    too.
+    """
     try:
         return _open(path, options())
     except Exception as error:
@@ -29,15 +31,16 @@ def open_anywhere(path: Path, options: Callable[[], Options]) -> Rdict:
         lock.symlink_to(f"/proc/self/fd/{memory}")
         return _open(path, options())
     finally:
-        lock.unlink(missing_ok=True)  # it is open now, and would lead nowhere in another process
+        # RocksDB has it open, and the link is invalid in other processes
+        lock.unlink(missing_ok=True)
         os.close(memory)
 
 
 def _open(path: Path, options: Options) -> Rdict:
-    """Open a directory with these options and no others.
+    """Open a database with exactly these options.
 
-    They have to be given by the table's name, too: else ``rocksdict`` takes for it what was used last,
-    with a cache of 8 MiB and without filters.
+    They must also be given for the default column family. Otherwise ``rocksdict`` loads the previous
+    options for it, with an 8 MiB cache and no bloom filters.
     """
     return Rdict(str(path), options, {"default": options})
 

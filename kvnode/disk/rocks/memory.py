@@ -1,4 +1,4 @@
-"""How much memory there is for what makes a node faster, and is not needed."""
+"""Determines how much memory is available for optional caches."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Final
 
 _MIB: Final = 1024 * 1024
 NEEDED_BYTES: Final = 512 * _MIB
-"""What a node may need for everything else, with every bound reached: see ``docs/reference/limits.md``."""
+"""The memory that a node may need for everything else, at all limits; see ``docs/reference/limits.md``."""
 
 
 def spare_bytes(wanted: int, root: Path = Path("/")) -> int:
-    """Return how much of what is ``wanted`` may be taken; 0 on a small machine, or in a small container."""
+    """Return how many of the ``wanted`` bytes are available. This is 0 on a small machine or container."""
     return max(0, min(_limit(root) - NEEDED_BYTES, wanted))
 
 
 def _limit(root: Path) -> int:
-    """Return what the machine has, or the lowest limit of the control groups that this process is in."""
+    """Return the physical memory, or the lowest limit of this process's cgroups if that is less."""
     limit = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    with suppress(OSError):  # other systems have no such groups
+    with suppress(OSError):  # other operating systems have no cgroups
         for line in (root / "proc/self/cgroup").read_text().splitlines():
             _, controllers, group = line.split(":", 2)
             if not controllers:
@@ -30,9 +30,11 @@ def _limit(root: Path) -> int:
             else:
                 continue
             path = mount / group.lstrip("/")
-            # A container may see its own group as the uppermost, under a name from outside.
+            # A container may see its own cgroup as the root, while the path still has the host's name
+            # for it.
             for place in (path, *path.parents):
-                with suppress(OSError, ValueError):  # "max", or there is no such group here
+                # the limit is "max", or the cgroup is not visible
+                with suppress(OSError, ValueError):
                     limit = min(limit, int((place / name).read_text()))
                 if place == mount:
                     break

@@ -1,4 +1,4 @@
-"""Milestones: how an engine notices that RocksDB has lost a part of its past."""
+"""Detects writes that RocksDB has lost without reporting an error."""
 
 from __future__ import annotations
 
@@ -9,39 +9,43 @@ from typing import Any, Final
 from kvnode.errors import CorruptLog
 
 OWN: Final = b"\xff" * 8
-"""Keys that begin like this are the engine's own. The store has no such table."""
+"""The prefix of the engine's internal keys. No table of the store uses it."""
 MILESTONE: Final = OWN + b"m"
 NEWEST_MILESTONE: Final = OWN + b"n"
 NUMBER: Final = Struct(">Q")
 MILESTONES_KEPT: Final = 64
-"""Far more than the write buffers and their log can hold."""
+"""The number of milestones to retain. This covers far more than the write buffers and their log can
+hold.
+"""
 _PER_BUFFER: Final = 4
 
 
 class Milestones:
-    """Numbered rows among the others, by which a hole in the engine's past is seen at the next open.
+    """Numbered marker rows that reveal lost writes when the engine is next opened.
 
-    What RocksDB loses without noticing is always whole write buffers: flushed into tables, their
-    write-ahead log removed, and then the manifest forgets the tables. So every buffer gets at least
-    one milestone of its own, and every batch says which milestone is the newest: when the batches
-    after a hole are there, the milestones in it are missing. Old ones are deleted.
+    RocksDB only ever loses whole write buffers silently: they are flushed to SST files, their
+    write-ahead log is removed, and then the manifest loses those files. So every buffer gets at least
+    one milestone, and every batch records the number of the newest one. If the batches after a hole
+    survive, the milestones inside the hole are found to be missing. Old milestones are deleted.
     """
 
     __slots__ = ("_length", "_newest", "_rest")
 
     def __init__(self, buffer_bytes: int, newest: int) -> None:
-        """``newest`` is the last milestone of an engine that was opened; 0 in a new one."""
+        """Continue after milestone ``newest``, which is 0 for a new engine."""
         self._length = buffer_bytes // _PER_BUFFER
         self._newest = newest
         self._rest = 0
-        """Bytes until the next one. 0 at first: opening flushes, so what follows is a new buffer."""
+        """Bytes until the next milestone. Starts at 0, because opening flushes and so starts a new
+        buffer.
+        """
 
     @staticmethod
     def read(database: Any, path: Path) -> int:
-        """Check the milestones of an engine and return the newest.
+        """Check the milestones of an engine and return the number of the newest.
 
         Raises:
-            CorruptLog: There is a hole.
+            CorruptLog: A milestone is missing.
         """
         record = database.get(NEWEST_MILESTONE)
         newest: int = NUMBER.unpack(record)[0] if record is not None else 0
@@ -49,12 +53,14 @@ class Milestones:
             if database.get(MILESTONE + NUMBER.pack(number)) is None:
                 raise CorruptLog(
                     f"the state engine in {path} has a hole: milestone {number} of {newest} is "
-                    f"missing, and the batches around it. Its MANIFEST or a table lost synced data"
+                    f"missing, as are the batches around it. Its MANIFEST or a table lost synced data"
                 )
         return newest
 
     def mark(self, writes: Any, size: int) -> None:
-        """Add to a batch of ``size`` bytes what makes a hole before it visible."""
+        """Add the newest milestone number to a batch of ``size`` bytes, and a new milestone if one is
+        due.
+        """
         if self._rest <= 0:
             self._newest += 1
             self._put(writes, self._newest)
@@ -69,11 +75,11 @@ class Milestones:
         writes[MILESTONE + NUMBER.pack(number)] = b""
 
     def mark_table(self, writes: Any) -> None:
-        """Add a milestone to what becomes a table of its own; ``took_table`` says that it did."""
+        """Add a milestone to an SST file. Call ``took_table`` once the file has been ingested."""
         self._put(writes, self._newest + 1)
         writes[NEWEST_MILESTONE] = NUMBER.pack(self._newest + 1)
 
     def took_table(self) -> None:
-        """The table with the milestone is among the others; what follows is a new buffer."""
+        """Record that the SST file was ingested. The next write starts a new buffer."""
         self._newest += 1
         self._rest = 0

@@ -1,4 +1,4 @@
-"""Compaction gives way to requests where they share a processor."""
+"""Gives requests priority over compaction and other background work."""
 
 from __future__ import annotations
 
@@ -8,23 +8,25 @@ from pathlib import Path
 from typing import Final
 
 NICER: Final = 10
-"""Beside a busy event loop such a thread still gets a tenth of a core. RocksDB's own switch would give it
-next to nothing, and once compaction is far enough behind, RocksDB stops the loop's writes."""
+"""The nice increment for compaction threads. Next to a busy event loop, they still get a tenth of a
+core. RocksDB's own option would starve them, and RocksDB blocks writes when compaction falls far
+behind.
+"""
 
 
 def lower_compaction() -> None:
-    """Lower the priority of the threads that compact; they exist once an engine was opened. Linux only."""
+    """Lower the priority of the compaction threads, which exist once an engine is open. Linux only."""
     with suppress(OSError):
         nice = os.getpriority(os.PRIO_PROCESS, os.getpid()) + NICER
         for thread in Path("/proc/self/task").iterdir():
-            with suppress(OSError):  # it has just ended
+            with suppress(OSError):  # the thread has just exited
                 if (thread / "comm").read_bytes().startswith(b"rocksdb:low"):
                     os.setpriority(os.PRIO_PROCESS, int(thread.name), nice)
 
 
 def give_way() -> None:
-    """Let the event loop have the interpreter, if it waits for it.
+    """Release the GIL if another thread is waiting for it.
 
-    Compiled code in another thread keeps it for as long as it runs. This module is not compiled, and any
-    interpreted function looks whether another thread has asked.
+    Compiled code holds the GIL for as long as it runs. This module is not compiled, and the interpreter
+    checks for waiting threads whenever it enters a function.
     """

@@ -1,9 +1,9 @@
-"""Keys as they were last read or written, in memory.
+"""An in-memory cache of recently read or written keys.
 
-In a state of a million keys most reads miss RocksDB's block cache. For one row a block then comes from the
-file system's cache, is checked and unpacked. So a get cost a node twice the processor time that it costs with
-a thousand keys, and a put reads the old record as well. The same memory holds more of what is asked for as
-single rows than as blocks, and a compaction does not empty it.
+With a million keys, most reads miss RocksDB's block cache. A whole block is then read from the page
+cache, verified and decompressed for one row. That doubles the CPU time of a get compared with a
+thousand keys, and a put also reads the old record. The same memory holds more of the requested data as
+rows than as blocks, and compaction does not invalidate it.
 """
 
 from __future__ import annotations
@@ -17,55 +17,57 @@ from kvnode.store.encoding.records import KV
 from kvnode.store.engine import Write
 
 ROW_OVERHEAD: Final = 110
-"""Bytes that a row takes besides its key and value: measured, with a million rows."""
+"""The memory that a row uses in addition to its key and value, as measured with a million rows."""
 VALUE_BYTES_MAX: Final = 4096
-"""Of a longer one the copy costs more than finding it."""
+"""Longer values are not cached, because copying one costs more than finding it."""
 FOLLOWED_MAX: Final = 8192
-"""Rows of one batch: following them takes 1 µs each, all in the turn in which the engine takes them."""
+"""A batch with more rows clears the cache. Updating costs 1 µs per row, all in one event-loop iteration."""
 PARTS: Final = 1024
-"""A dictionary that grows or goes is one long step: of a million rows 0.1 s, of a thousandth 0.1 ms."""
+"""The number of shards. Resizing or freeing a dict is one step: 0.1 s for a million rows, 0.1 ms per
+shard.
+"""
 _MASK: Final = PARTS - 1
 _TABLE: Final = KV[0]
-"""Other rows are seldom read one by one."""
+"""Only the KV table is cached. Other rows are rarely read individually."""
 
 
 class RecentRows:
-    """A bounded part of an engine's keys. Never anything that the engine does not hold.
+    """A size-limited cache of an engine's keys, always consistent with the engine.
 
-    It fills only once the engine is read: a state that is being loaded takes no room beside the present one.
+    It stays empty until the first read, so an engine that is still being loaded uses no cache memory.
     """
 
-    __slots__ = ("_former", "_is_read", "_parts", "_room", "_share")
+    __slots__ = ("_free_bytes", "_is_read", "_parts", "_shard_bytes", "_stale_parts")
 
     def __init__(self, bytes_max: int) -> None:
-        """Keep about so many bytes; 0: nothing."""
-        self._share = bytes_max // PARTS
+        """Cache about ``bytes_max`` bytes. 0 disables the cache."""
+        self._shard_bytes = bytes_max // PARTS
         self._is_read = False
-        self._former: list[dict[bytes, bytes]] = []
+        self._stale_parts: list[dict[bytes, bytes]] = []
         self._begin()
 
     def _begin(self) -> None:
         self._parts: list[dict[bytes, bytes]] = [{} for _ in range(PARTS)]
-        self._room = [self._share] * PARTS
+        self._free_bytes = [self._shard_bytes] * PARTS
 
     @property
     def size(self) -> int:
-        """About how many bytes it takes."""
-        return self._share * PARTS - sum(self._room)
+        """The approximate memory use in bytes."""
+        return self._shard_bytes * PARTS - sum(self._free_bytes)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return a key's value; None: the engine has to be asked."""
+        """Return the cached value of a key, or None on a cache miss."""
         return self._parts[hash(key) & _MASK].get(key)
 
     def add(self, key: bytes, value: bytes | None) -> None:
-        """Take what the engine has answered."""
+        """Cache a value that was read from the engine."""
         self._is_read = True
-        if value is not None and self._share and key[0] == _TABLE:
+        if value is not None and self._shard_bytes and key[0] == _TABLE:
             self._put(key, value)
 
     def update(self, batch: Collection[Write]) -> None:
-        """Follow a batch that the engine has taken; after a very large one begin anew."""
-        if not self._is_read or not self._share:
+        """Update the cache after the engine has applied a batch. A very large batch clears it."""
+        if not self._is_read or not self._shard_bytes:
             return
         if len(batch) > FOLLOWED_MAX:
             self.forget()
@@ -77,36 +79,39 @@ class RecentRows:
     def _put(self, key: bytes, value: bytes | None) -> None:
         at = hash(key) & _MASK
         part = self._parts[at]
-        room = self._room[at]
+        free = self._free_bytes[at]
         old = part.get(key)
         if old is not None:
-            room += len(key) + len(old) + ROW_OVERHEAD
+            free += len(key) + len(old) + ROW_OVERHEAD
         if value is not None and len(value) <= VALUE_BYTES_MAX:
             part[key] = value
-            room -= len(key) + len(value) + ROW_OVERHEAD
-            if room < 0:
-                room += _drop_oldest(part)
+            free -= len(key) + len(value) + ROW_OVERHEAD
+            if free < 0:
+                free += _drop_oldest(part)
         elif old is not None:
             del part[key]
-        self._room[at] = room
-        if self._former:
-            self._former.pop()
+        self._free_bytes[at] = free
+        if self._stale_parts:
+            self._stale_parts.pop()
 
     def forget(self) -> None:
-        """Begin anew: much has changed. What was kept is freed a little with each row that comes."""
-        self._former += self._parts
+        """Clear the cache. The old shards are freed gradually, one with each new row."""
+        self._stale_parts += self._parts
         self._begin()
 
     def close(self) -> None:
-        """Free everything, in any thread; nothing is kept any more."""
-        self._share = 0
-        for part in (*self._former, *self._parts):
+        """Free all rows and disable the cache. May run on any thread."""
+        self._shard_bytes = 0
+        for part in (*self._stale_parts, *self._parts):
             part.clear()
             give_way()  # a million keys take 0.1 s
 
 
 def _drop_oldest(part: dict[bytes, bytes]) -> int:
-    """Make room: an eighth at a time, since a dictionary passes over what has left its front."""
+    """Evict the oldest eighth of a shard, and return the bytes freed.
+
+    Rows are evicted in bulk because iterating over a dict steps over the deleted slots at its front.
+    """
     freed = 0
     for key in list(islice(part, len(part) // 8 + 1)):
         freed += len(key) + len(part.pop(key)) + ROW_OVERHEAD

@@ -1,7 +1,7 @@
-"""Sorts the rows of a table, in steps, and in little memory however many they are.
+"""An external merge sort for the rows of an SST file, which runs in steps and in little memory.
 
-As objects a row takes 150 bytes besides its own: the deletion of a million keys with their history took 650
-MiB. So rows are sorted in runs, which are put aside as bytes, and merged in the end.
+As Python objects, rows have 150 bytes of overhead each: deleting a million keys with their history
+would take 650 MiB. So rows are sorted in runs, spilled to a file, and merged at the end.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from kvnode.scheduling.steps import STEPS, Steps
 from kvnode.store.engine import Write
 
 RUN_BYTES: Final = 256 * 1024
-"""Sorted and put aside in one step: 1 to 2 ms."""
+"""The size of a run. It is sorted and spilled in one step of 1 to 2 ms."""
 _BLOCKS: Final = 16
-"""Of a run. While runs are merged, one block of each is in memory."""
+"""The number of blocks per run. During the merge, one block of each run is in memory."""
 
 
 class _Run:
-    """Some rows, whose keys begin with the same byte."""
+    """A run of rows whose keys start with the same byte."""
 
     __slots__ = ("blocks", "first", "last", "rows", "size")
 
@@ -34,18 +34,20 @@ class _Run:
         self.size = 0
         self.first = self.last = b""
         self.blocks: list[tuple[int, int]] = []
-        """Place and length in the file, once the rows are put aside."""
+        """The offset and length of each block in the file, once the run has been spilled."""
 
-    def put_aside(self, file: IO[bytes]) -> Steps[None]:
+    def spill(self, file: IO[bytes]) -> Steps[None]:
         rows, self.rows = sorted(self.rows), []
         self.first, self.last = rows[0][0], rows[-1][0]
-        # zlib's checksum guards all of it. Deletions are compressed: they have to fit on a full volume.
+        # zlib also provides a checksum. Deletions are compressed because they must fit on a full
+        # volume.
         level = 1 if rows[0][1] is None else 0
         length = len(rows) // _BLOCKS + 1
         for at in range(0, len(rows), length):
             block = zlib.compress(marshal.dumps(rows[at : at + length]), level)
             self.blocks.append((file.tell(), file.write(block)))
-        yield from repeat(None, STEPS)  # it took as long as so many: time to look at the clock
+        # count as a whole stride, so that the time budget is checked
+        yield from repeat(None, STEPS)
 
     def read(self, file: IO[bytes]) -> Iterator[Write]:
         for place, length in self.blocks:
@@ -54,8 +56,10 @@ class _Run:
 
 
 def in_order(batch: Iterable[Write], file: IO[bytes]) -> Steps[Iterator[Write]]:
-    """Take all rows, no key twice, and return them in byte order; they wait in an empty ``file``."""
-    # Apart by the first byte of their keys: there most rows come in order, and need no merging.
+    """Sort rows with unique keys, and return an iterator over them. Runs are spilled to the empty
+    ``file``.
+    """
+    # Group by the first key byte. Within a group, most rows arrive in order and need no merging.
     kinds: defaultdict[int, list[_Run]] = defaultdict(list)
     rows = iter(batch)
     while some := list(islice(rows, PART_ROWS)):
@@ -67,11 +71,11 @@ def in_order(batch: Iterable[Write], file: IO[bytes]) -> Steps[Iterator[Write]]:
             run.rows.append(row)
             run.size += len(row[0]) + len(row[1] or b"") + WRITE_OVERHEAD
             if run.size >= RUN_BYTES:
-                yield from run.put_aside(file)
+                yield from run.spill(file)
         yield
     for runs in kinds.values():
         if runs[-1].rows:
-            yield from runs[-1].put_aside(file)
+            yield from runs[-1].spill(file)
     parts: list[Iterable[Write]] = []
     for first in sorted(kinds):
         parts.append((yield from _merged(kinds[first], file)))  # noqa: PERF401
@@ -83,7 +87,7 @@ def _merged(runs: list[_Run], file: IO[bytes]) -> Steps[Iterable[Write]]:
     if all(one.last < other.first for one, other in pairwise(runs)):
         return chain.from_iterable(each)
     begun: list[Iterable[Write]] = []
-    for rows in each:  # else the first row of all would read a block of each
+    for rows in each:  # start each run in its own step, or the first merged row would read them all
         begun.append(chain([next(rows)], rows))
         yield
     return merge(*begun)

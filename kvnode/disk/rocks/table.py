@@ -1,4 +1,4 @@
-"""One table of RocksDB's, written beside the others until it is taken in."""
+"""An SST file that is written outside RocksDB and then ingested."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Write
 
 IN_MEMORY_BYTES: Final = 2 * 1024 * 1024
-"""Rows wait to be sorted in memory up to here, and beyond it in a file without a name."""
+"""Sorted runs stay in memory up to this size, and go to an unnamed temporary file beyond it."""
 
 
 class Table:
-    """A file with rows in byte order.
+    """An SST file that is being written.
 
     Attributes:
-        path: The file. Gone once RocksDB has taken it in, or the table was given up.
-        rows: Takes further rows, which come behind all others.
+        path: The file's path. It no longer exists after the file has been ingested or abandoned.
+        rows: The writer. Any further rows must sort after all previous ones.
     """
 
-    __slots__ = ("_completing", "_given_up", "_lock", "_spool", "path", "rows")
+    __slots__ = ("_abandoned", "_completing", "_lock", "_spool", "path", "rows")
 
     def __init__(self, path: Path, options: Any) -> None:
-        """Begin one."""
+        """Create the file at ``path``."""
         self.path = path
         self.rows: Any = SstFileWriter(options)
         self.rows.open(str(path))
         self._spool = SpooledTemporaryFile(IN_MEMORY_BYTES, dir=str(path.parent))  # noqa: SIM115
         self._lock = Lock()
         self._completing = False
-        self._given_up = False
+        self._abandoned = False
 
     def add(self, batch: Iterable[Write]) -> Steps[None]:
-        """Add a batch, in steps. The next thing to be done is ``complete``."""
+        """Sort and add a batch, in steps. Call ``complete`` afterwards."""
         rows = yield from in_order(batch, self._spool)
         while part := list(islice(rows, PART_ROWS)):
             add_rows(self.rows, part)
@@ -51,28 +51,29 @@ class Table:
         self._completing = True
 
     def complete(self, flush: Callable[[], None]) -> None:
-        """Flush what was written before, then write what is left to the disk. Any thread may do it."""
+        """Call ``flush`` for the engine's earlier writes, then finish the file. May run on any thread."""
         try:
             self._spool.close()
             flush()
-            sync_path(self.path)  # RocksDB does it as well, but holds the interpreter meanwhile
+            sync_path(self.path)  # RocksDB syncs it too, but holds the GIL while it does
             self.rows.finish()
         finally:
             with self._lock:
                 self._completing = False
-                if self._given_up:
+                if self._abandoned:
                     self.path.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Remove the file, unless RocksDB has it. Idempotent.
+        """Remove the file unless it has been ingested. Idempotent.
 
-        Who is completing it in another thread does that at its end: else it would pass for damage.
+        If another thread is completing the file, that thread removes it afterwards. Otherwise the
+        missing file would be reported as corruption.
         """
         with self._lock:
-            self._given_up = True
+            self._abandoned = True
             if not self._completing:
                 self.path.unlink(missing_ok=True)
-                with suppress(OSError):  # what it could not write is not needed
+                with suppress(OSError):  # its unwritten data is no longer needed
                     self._spool.close()
 
 

@@ -1,4 +1,4 @@
-"""A scan walks over deleted rows once, and misses no row that is written there afterwards."""
+"""Scans step over deleted rows only once, and never miss a row that is written there later."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def engine(tmp_path: Path) -> Iterator[RocksEngine]:
         yield opened
 
 
-def test_a_queue_is_read_from_where_it_began_the_last_time(engine: RocksEngine) -> None:
+def test_queue_scan_starts_where_the_last_one_found_a_row(engine: RocksEngine) -> None:
     keys = [b"kq/%03d" % number for number in range(100)]
     engine.write([(key, b"") for key in keys])
     for at in range(10, 100, 10):
@@ -37,7 +37,7 @@ def test_a_queue_is_read_from_where_it_began_the_last_time(engine: RocksEngine) 
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_scans_find_what_was_written_in_whatever_way(engine: RocksEngine, seed: int) -> None:
+def test_scans_find_rows_from_every_write_path(engine: RocksEngine, seed: int) -> None:
     rng, held = Random(seed), {}
 
     def key() -> bytes:
@@ -65,7 +65,7 @@ def test_scans_find_what_was_written_in_whatever_way(engine: RocksEngine, seed: 
             assert list(engine.scan(start, stop, reverse=True)) == expected[::-1]
 
 
-def test_what_another_thread_found_before_a_write_is_not_kept() -> None:
+def test_gap_found_before_a_concurrent_write_is_discarded() -> None:
     known = Gaps()
     batches = known.batches
     known.update([(b"k5", b"")])
@@ -73,7 +73,7 @@ def test_what_another_thread_found_before_a_write_is_not_kept() -> None:
     assert known.skip(b"k1") == b"k1"
 
 
-def test_only_the_newest_are_kept() -> None:
+def test_only_the_newest_gaps_are_kept() -> None:
     known = Gaps()
     for number in range(GAPS_MAX + 1):
         known.found(b"k%da" % number, b"k%dz" % number, 1.0, known.batches)

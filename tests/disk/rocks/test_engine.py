@@ -1,5 +1,6 @@
-"""RocksDB at its edges: generations, damage, locks, crashes. The engine contract itself is covered by
-``tests/store/test_engine.py``.
+"""RocksDB edge cases: generations, corruption, locks and crashes.
+
+``tests/store/test_engine.py`` covers the engine interface itself.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def factory(path: Path) -> RocksEngineFactory:
 
 
 def copy_open(source: Path, target: Path) -> None:
-    """Copy the files of an open engine, which removes those that it no longer needs in another thread."""
+    """Copy the files of an open engine, whose background threads may delete some of them meanwhile."""
 
     def copy(file: str, to: str) -> None:
         with contextlib.suppress(FileNotFoundError):
@@ -57,8 +58,9 @@ def copy_open(source: Path, target: Path) -> None:
 
 
 def filled(path: Path, keys: int = 2000) -> None:
-    """Leave a closed store with exactly one table on disk: with small buffers there could be others
-    that are obsolete and not removed yet, whose damage harms nobody.
+    """Create a closed store with exactly one SST file.
+
+    With small buffers there could also be obsolete files, and corrupting those would have no effect.
     """
     engine = RocksEngineFactory(path / "state").open_current()
     store = Store(engine)
@@ -68,8 +70,8 @@ def filled(path: Path, keys: int = 2000) -> None:
     engine.close()
 
 
-def test_memory_is_told_by_kind(tmp_path: Path) -> None:
-    """An operator asks what a node's memory is; also while a restore closes the engine."""
+def test_memory_is_reported_by_kind(tmp_path: Path) -> None:
+    """Metrics may also be read while a restore closes the engine."""
     engine = factory(tmp_path).open_current()
     before = engine.memory()["write_buffers"]
     engine.write([(b"%06d" % i, os.urandom(100)) for i in range(300)])
@@ -78,8 +80,8 @@ def test_memory_is_told_by_kind(tmp_path: Path) -> None:
     assert engine.memory() == {}
 
 
-def test_settings_hold_also_for_what_is_there(tmp_path: Path) -> None:
-    """Left to itself ``rocksdict`` opens old data with its own cache, and without filters."""
+def test_settings_apply_to_an_existing_database(tmp_path: Path) -> None:
+    """By default, ``rocksdict`` reopens a database with its own cache and without bloom filters."""
     filled(tmp_path, 10)
     engine = factory(tmp_path).open_current()
     capacity = engine._db.property_int_value("rocksdb.block-cache-capacity")
@@ -98,7 +100,7 @@ def test_an_empty_directory_gets_its_first_generation(tmp_path: Path) -> None:
     assert (tmp_path / "state" / "1").is_dir()
 
 
-def test_what_was_written_is_there_after_closing(tmp_path: Path) -> None:
+def test_data_survives_closing(tmp_path: Path) -> None:
     filled(tmp_path)
     engine = factory(tmp_path).open_current()
     store = Store(engine)
@@ -124,7 +126,7 @@ def test_an_unfinished_next_generation_is_removed_at_open(tmp_path: Path) -> Non
     engine.close()
 
 
-def test_a_failed_try_is_removed_before_the_next_one(tmp_path: Path) -> None:
+def test_failed_generation_is_removed_before_the_next_attempt(tmp_path: Path) -> None:
     generations = factory(tmp_path)
     current = generations.open_current()
     for _ in range(2):
@@ -138,7 +140,7 @@ def test_a_failed_try_is_removed_before_the_next_one(tmp_path: Path) -> None:
     current.close()
 
 
-def test_a_switch_is_durable_and_the_old_generation_goes_when_it_is_closed(tmp_path: Path) -> None:
+def test_switch_is_durable_and_closing_removes_the_old_generation(tmp_path: Path) -> None:
     filled(tmp_path, 10)
     generations = factory(tmp_path)
     old = generations.open_current()
@@ -196,30 +198,30 @@ def test_the_pointer_is_synced_before_and_after_its_rename(
     current.close()
 
 
-# --- damage: an unreadable directory is never an empty one (RC-50)
+# --- corruption: an unreadable directory is never an empty one (RC-50)
 
 
-def refuse_to_open(path: Path) -> str:
+def open_error(path: Path) -> str:
     with pytest.raises(CorruptLog) as caught:
         factory(path).open_current()
     return str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["", "1", "x\n", "-1\n", "0\n", "1\n1\n", "²\n"])
-def test_an_unreadable_pointer_is_refused(tmp_path: Path, text: str) -> None:
+def test_unreadable_current_file_is_rejected(tmp_path: Path, text: str) -> None:
     filled(tmp_path, 10)
     (tmp_path / "state" / "CURRENT").write_text(text)
-    assert "CURRENT" in refuse_to_open(tmp_path)
+    assert "CURRENT" in open_error(tmp_path)
 
 
-def test_a_missing_pointer_beside_data_is_refused(tmp_path: Path) -> None:
+def test_data_without_a_current_file_is_rejected(tmp_path: Path) -> None:
     filled(tmp_path, 10)
     (tmp_path / "state" / "CURRENT").unlink()
-    assert "CURRENT" in refuse_to_open(tmp_path)
+    assert "CURRENT" in open_error(tmp_path)
     assert (tmp_path / "state" / "1").is_dir()
 
 
-def test_a_crash_before_the_very_first_pointer_is_no_damage(tmp_path: Path) -> None:
+def test_crash_before_the_first_current_file_is_not_corruption(tmp_path: Path) -> None:
     engine = factory(tmp_path).open_current()
     engine.close()
     (tmp_path / "state" / "CURRENT").unlink()
@@ -228,23 +230,23 @@ def test_a_crash_before_the_very_first_pointer_is_no_damage(tmp_path: Path) -> N
     engine.close()
 
 
-def test_a_missing_generation_is_refused(tmp_path: Path) -> None:
+def test_missing_generation_is_rejected(tmp_path: Path) -> None:
     filled(tmp_path, 10)
     shutil.rmtree(tmp_path / "state" / "1")
-    refuse_to_open(tmp_path)
-    assert not (tmp_path / "state" / "1").exists(), "not made anew"
+    open_error(tmp_path)
+    assert not (tmp_path / "state" / "1").exists(), "it must not be recreated"
 
 
-def test_an_emptied_generation_is_refused(tmp_path: Path) -> None:
-    """RocksDB itself would make a new one there, were it allowed to."""
+def test_emptied_generation_is_rejected(tmp_path: Path) -> None:
+    """RocksDB would create a new database there if it were allowed to."""
     filled(tmp_path, 10)
     shutil.rmtree(tmp_path / "state" / "1")
     (tmp_path / "state" / "1").mkdir()
-    refuse_to_open(tmp_path)
+    open_error(tmp_path)
 
 
 @pytest.mark.parametrize("pattern", ["*.sst", "MANIFEST-*", "CURRENT"])
-def test_a_missing_file_is_refused(tmp_path: Path, pattern: str) -> None:
+def test_missing_file_is_rejected(tmp_path: Path, pattern: str) -> None:
     """RC-73."""
     filled(tmp_path)
     [file] = (tmp_path / "state" / "1").glob(pattern)
@@ -254,7 +256,7 @@ def test_a_missing_file_is_refused(tmp_path: Path, pattern: str) -> None:
 
 
 def test_a_flipped_bit_in_a_table_is_never_served_and_never_ends_a_list(tmp_path: Path) -> None:
-    """RC-71. An iterator of RocksDB only stops at an unreadable block: that is not the end."""
+    """RC-71. A RocksDB iterator just stops at an unreadable block, which must not look like the end."""
     filled(tmp_path)
     [table] = (tmp_path / "state" / "1").glob("*.sst")
     size = table.stat().st_size
@@ -295,15 +297,16 @@ def test_a_flipped_bit_in_a_table_is_never_served_and_never_ends_a_list(tmp_path
         pass
 
 
-def test_an_engine_that_is_refused_holds_nothing(tmp_path: Path) -> None:
-    """The milestones themselves are damaged: RocksDB opens, and the look at them is refused.
+def test_engine_that_fails_to_open_holds_no_lock(tmp_path: Path) -> None:
+    """The milestones are corrupt, so RocksDB opens but the milestone check fails.
 
-    The exception is still alive, as while a node sets its data aside and begins again in the same place.
+    The exception is kept alive, as it is while a node quarantines its data and restarts in the same
+    directory.
     """
     filled(tmp_path, 1)
     [table] = (tmp_path / "state" / "1").glob("*.sst")
     data = bytearray(table.read_bytes())
-    data[20] ^= 1  # so small a table has one block of data
+    data[20] ^= 1  # a file this small has only one data block
     table.write_bytes(data)
     with pytest.raises(CorruptLog, match="could not be opened") as caught:
         factory(tmp_path).open_current()
@@ -314,7 +317,7 @@ def test_an_engine_that_is_refused_holds_nothing(tmp_path: Path) -> None:
     assert caught.value.__traceback__ is not None
 
 
-def test_a_file_in_the_place_of_the_directory_is_refused(tmp_path: Path) -> None:
+def test_file_in_place_of_the_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "state").write_text("not a directory")
     with pytest.raises(DiskFailed):
         factory(tmp_path).open_current()
@@ -334,7 +337,9 @@ def test_one_engine_per_directory_also_within_a_process(tmp_path: Path) -> None:
 def test_closing_releases_the_directory_although_a_snapshot_and_a_scan_were_open(
     tmp_path: Path,
 ) -> None:
-    """A live RocksDB iterator keeps the lock; ours end with the engine or with their reader."""
+    """A live RocksDB iterator holds the lock, so iterators must end with the engine or with their
+    reader.
+    """
     engine = factory(tmp_path).open_current()
     engine.write([(b"ka", b"1"), (b"kb", b"2")])
     snapshot = engine.snapshot()
@@ -385,7 +390,7 @@ while True:
 
 @pytest.mark.slow
 def test_a_killed_process_loses_no_batch_and_tears_none(tmp_path: Path) -> None:
-    """RC-6, RC-10: what was written before SIGKILL is there, in whole batches, again and again."""
+    """RC-6, RC-10: all batches written before each SIGKILL survive, and none is partial."""
     applied = 0
     for _ in range(3):
         child = subprocess.Popen(
@@ -413,10 +418,10 @@ def test_a_killed_process_loses_no_batch_and_tears_none(tmp_path: Path) -> None:
 
 
 @patches_classes
-def test_a_process_that_dies_while_it_writes_a_table_leaves_the_state_before(
+def test_crash_while_writing_an_sst_file_leaves_the_previous_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """RC-6: at whatever step; and from the last one on the state after."""
+    """RC-6. This holds at every step until the last, after which the new state is found."""
     monkeypatch.setattr(rocks_engine, "TABLE_BYTES", 0)
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     before = {b"a%04d" % number: b"1" for number in range(300)}
@@ -438,7 +443,7 @@ def test_a_process_that_dies_while_it_writes_a_table_leaves_the_state_before(
     engine.close()
 
 
-def test_what_was_prepared_takes_effect_with_its_batch_or_not_at_all(tmp_path: Path) -> None:
+def test_precomputed_rows_take_effect_atomically_with_their_batch(tmp_path: Path) -> None:
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     before = {b"a%02d" % number: b"1" for number in range(50)}
     engine.write(list(before.items()))
@@ -455,8 +460,8 @@ def test_what_was_prepared_takes_effect_with_its_batch_or_not_at_all(tmp_path: P
     engine.close()
 
 
-def test_a_table_takes_its_rows_in_any_order(tmp_path: Path) -> None:
-    """They are sorted a few at a time."""
+def test_sst_file_accepts_rows_in_any_order(tmp_path: Path) -> None:
+    """The rows are sorted in several runs."""
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     ordered = [(b"%c%05d" % (first, number), b"1") for first in b"ab" for number in range(5000)]
     shuffled = ordered[:5000] + random.Random(1).sample(ordered[5000:], 5000)
@@ -467,7 +472,9 @@ def test_a_table_takes_its_rows_in_any_order(tmp_path: Path) -> None:
 
 @patches_classes
 def test_no_read_walks_over_a_deleted_tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """RC-69: neither over the tree itself, nor on from the end of another range. RocksDB counts for us."""
+    """RC-69: not within the tree, and not past the end of another range. RocksDB counts the skipped
+    rows.
+    """
 
     def impatient() -> ReadOptions:
         options = ReadOptions()
@@ -493,8 +500,8 @@ def test_no_read_walks_over_a_deleted_tree(tmp_path: Path, monkeypatch: pytest.M
     store.close()
 
 
-def test_a_range_that_was_empty_takes_new_rows(tmp_path: Path) -> None:
-    """By batches and by tables, also after a crash; and older views keep theirs."""
+def test_range_tombstone_does_not_hide_new_rows(tmp_path: Path) -> None:
+    """This holds for batches and SST files, and after a crash. Older views keep their rows."""
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     engine.write([(b"a", b"1"), (b"b1", b"1"), (b"b2", b"1"), (b"c", b"1")])
     older = engine.snapshot()
@@ -507,24 +514,24 @@ def test_a_range_that_was_empty_takes_new_rows(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_table_may_be_given_up_while_it_is_completed(tmp_path: Path) -> None:
+def test_sst_file_can_be_abandoned_while_it_is_being_completed(tmp_path: Path) -> None:
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     steps = engine.preparing([(b"a", b"1")])
     job = next(job for job in steps if job is not None)
     steps.close()
-    job()  # another thread is about to do it
+    job()  # as another thread would
     assert not list(tmp_path.rglob(f"{rocks_engine.TABLE_NAME}*"))
     engine.close()
 
 
 def after_a_crash(path: Path) -> dict[bytes, bytes]:
-    """What a start finds if the process ends now."""
+    """Return the rows that a restart would find if the process died now."""
     copy = path / "crashed"
     while True:
         try:
             shutil.copytree(path / "state", copy / "state")
             break
-        except shutil.Error:  # RocksDB has deleted a table of which the copy had only the name
+        except shutil.Error:  # RocksDB deleted a file during the copy
             shutil.rmtree(copy)
     engine = factory(copy).open_current()
     found = dict(engine.scan(b"", None))
@@ -536,7 +543,7 @@ def after_a_crash(path: Path) -> dict[bytes, bytes]:
 
 @pytest.mark.parametrize("cut", [1, 7, 100, 1000, 5000])
 def test_a_torn_write_ahead_log_gives_a_prefix_of_the_batches(tmp_path: Path, cut: int) -> None:
-    """RC-10: what a crash of the machine may leave; the Raft log replays the rest."""
+    """RC-10: a machine crash can leave this state. The Raft log replays the rest."""
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     store = Store(engine)
     for index in range(1, 101, 2):
@@ -555,7 +562,7 @@ def test_a_torn_write_ahead_log_gives_a_prefix_of_the_batches(tmp_path: Path, cu
     engine.close()
 
 
-def test_a_damaged_record_in_the_write_ahead_log_ends_the_replay_there(tmp_path: Path) -> None:
+def test_corrupt_record_in_the_write_ahead_log_ends_the_replay(tmp_path: Path) -> None:
     """Later batches are intact, but applying them would leave a gap before them."""
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     store = Store(engine)
@@ -577,7 +584,7 @@ def test_a_damaged_record_in_the_write_ahead_log_ends_the_replay_there(tmp_path:
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
 def test_flush_syncs_the_log_file_of_the_engine(tmp_path: Path) -> None:
-    """RC-10: seen at the system calls, not believed."""
+    """RC-10: verified by tracing the system calls."""
     code = (
         "import pathlib, sys, os\n"
         "from kvnode.disk.rocks import RocksEngineFactory\n"
@@ -611,9 +618,11 @@ def test_flush_syncs_the_log_file_of_the_engine(tmp_path: Path) -> None:
     assert any(".log>" in line for line in synced), flush
 
 
-def test_flush_does_not_hold_the_interpreter(tmp_path: Path) -> None:
-    """RC-11: it runs in a worker thread beside the event loop. A busy machine may stop this thread for
-    as long, so one clean try out of ten is enough; a held interpreter would fail all.
+def test_flush_releases_the_gil(tmp_path: Path) -> None:
+    """RC-11: the flush runs in a worker thread, alongside the event loop.
+
+    A busy machine can also pause this thread, so one good attempt in ten is enough. A held GIL would
+    fail all ten.
     """
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     shares = []
@@ -639,7 +648,7 @@ def test_flush_does_not_hold_the_interpreter(tmp_path: Path) -> None:
 def test_every_error_of_the_library_is_translated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """``errors``: foreign exceptions end at this module."""
+    """No ``rocksdict`` exception escapes from the module."""
     engine = factory(tmp_path).open_current()
     engine.write([(b"ka", b"1")])
 
@@ -680,7 +689,7 @@ def test_every_error_of_the_library_is_translated(
 
 
 def stats(path: Path, pattern: str) -> Iterator[os.stat_result]:
-    """Of the files that are there: the engine's own threads delete some while we look."""
+    """Yield the status of each matching file. RocksDB's threads may delete some meanwhile."""
     for file in path.rglob(pattern):
         with contextlib.suppress(FileNotFoundError):
             yield file.stat()
@@ -702,8 +711,8 @@ def table_bytes(path: Path) -> int:
     return sum(stat.st_size for stat in stats(path, "*.sst"))
 
 
-def test_space_of_deleted_rows_comes_back_when_it_is_asked_for(tmp_path: Path) -> None:
-    """RC-70: a volume that was nearly full must recover by itself once somebody deletes."""
+def test_reclaim_frees_the_space_of_deleted_rows(tmp_path: Path) -> None:
+    """RC-70: a nearly full volume must recover by itself after keys are deleted."""
     factory = RocksEngineFactory(tmp_path, Config(write_buffer_bytes=1 << 20))
     engine = factory.open_current()
     keys = [b"k%04d" % number for number in range(200)]
@@ -714,22 +723,22 @@ def test_space_of_deleted_rows_comes_back_when_it_is_asked_for(tmp_path: Path) -
     assert full > 9_000_000
     engine.write([(key, None) for key in keys[20:]])
     engine.reclaim(1 << 20)
-    assert table_bytes(tmp_path) >= full, "what is left does not fit beside it"
+    assert table_bytes(tmp_path) >= full, "there is no space to rewrite the live rows"
     engine.reclaim(5 << 20)
     until = time.monotonic() + 10
-    while table_bytes(tmp_path) >= 2_000_000:  # RocksDB deletes what it has replaced a little later
+    while table_bytes(tmp_path) >= 2_000_000:  # RocksDB deletes replaced files with a delay
         assert time.monotonic() < until
         time.sleep(0.01)
     assert engine.get(keys[0]) is not None
     assert engine.get(keys[-1]) is None
     engine.close()
-    engine.reclaim(5 << 20)  # a restore has put another one in its place
+    engine.reclaim(5 << 20)  # as after a restore has replaced the engine
 
 
 @pytest.mark.skipif(
     sys.platform != "linux", reason="threads have priorities of their own only there"
 )
-def test_only_compaction_gives_way_to_requests(tmp_path: Path) -> None:
+def test_only_compaction_threads_get_a_lower_priority(tmp_path: Path) -> None:
     factory(tmp_path).open_current().close()
     nice = {
         (thread / "comm").read_text().strip(): os.getpriority(os.PRIO_PROCESS, int(thread.name))

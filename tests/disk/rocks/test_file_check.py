@@ -1,4 +1,4 @@
-"""What would keep RocksDB reading for ever is refused; what a power cut leaves is not."""
+"""Records that would make RocksDB loop forever are rejected. Torn writes are accepted."""
 
 from __future__ import annotations
 
@@ -37,29 +37,30 @@ def verdict(directory: Path, *records: bytes) -> str:
     return ""
 
 
-def test_the_checksum_is_the_one_of_the_standard() -> None:
+def test_crc32c_matches_the_standard_check_value() -> None:
     assert file_check._crc32c(b"123456789") == 0xE3069283
 
 
 @pytest.mark.parametrize("kind", STRANGE)
-def test_a_record_of_a_strange_type_is_named(tmp_path: Path, kind: int) -> None:
+def test_record_with_an_invalid_type_is_reported(tmp_path: Path, kind: int) -> None:
     said = verdict(tmp_path, record(b"a"), record(b"bc"), record(b"d", kind))
     assert "000001.log: the record at 17 " in said
 
 
-def test_so_is_one_in_a_later_block(tmp_path: Path) -> None:
-    first = record(b"x" * (32 * 1024 - 7 - 3)) + bytes(3)  # what is left is too short for a header
+def test_invalid_type_in_a_later_block_is_reported(tmp_path: Path) -> None:
+    # the rest of the block is too short for a header
+    first = record(b"x" * (32 * 1024 - 7 - 3)) + bytes(3)
     assert "the record at 32776 " in verdict(tmp_path, first, record(b"a"), record(b"", 5))
 
 
-def test_what_lies_behind_a_torn_record_is_left_to_rocksdb(tmp_path: Path) -> None:
-    """It is not reached, and a power cut must not look like damage."""
+def test_data_after_a_torn_record_is_ignored(tmp_path: Path) -> None:
+    """RocksDB never reads it, and a power failure must not look like corruption."""
     assert not verdict(tmp_path, record(b"a"), record(b"bc", checksum=7), record(b"d", 5))
     assert not verdict(tmp_path, record(b"a"), bytes(7), record(b"d", 5))
     assert not verdict(tmp_path, record(b"a"), struct.pack("<IHB", 1, 60_000, 1), record(b"d", 5))
 
 
-def test_what_it_writes_itself_passes(tmp_path: Path) -> None:
+def test_files_written_by_rocksdb_pass(tmp_path: Path) -> None:
     files = crashed(tmp_path)
     check_records(files)
     size = sum(path.stat().st_size for path in files.glob("*.log"))
@@ -67,7 +68,7 @@ def test_what_it_writes_itself_passes(tmp_path: Path) -> None:
 
 
 def crashed(folder: Path) -> Path:
-    """The files of an engine as a killed process leaves them."""
+    """Create the files that a killed process would leave."""
     engine = RocksEngineFactory(folder / "state", Config()).open_current()
     store = Store(engine)
     for index in range(1, 400):
@@ -94,8 +95,8 @@ for folder in sys.argv[1:]:
 """
 
 
-def test_no_type_of_any_record_keeps_the_engine_from_an_answer(tmp_path: Path) -> None:
-    """In another process: whoever reads for ever cannot be interrupted."""
+def test_no_record_type_makes_opening_hang(tmp_path: Path) -> None:
+    """This runs in a child process, because an endless loop in RocksDB cannot be interrupted."""
     files = crashed(tmp_path)
     [manifest] = files.glob("MANIFEST-*")
     [log] = files.glob("*.log")

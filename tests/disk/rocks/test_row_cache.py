@@ -1,4 +1,4 @@
-"""Keys kept in memory beside RocksDB: always what it holds, and never more than there is room for."""
+"""The row cache is always consistent with RocksDB, and stays within its size limit."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def rows(count: int) -> list[tuple[bytes, bytes | None]]:
 
 
 def read_rows(bytes_max: int) -> RecentRows:
-    """Of an engine that was read."""
+    """Return a cache that has seen a read, so that it accepts rows."""
     kept = RecentRows(bytes_max)
     kept.add(b"k", None)
     return kept
@@ -43,7 +43,7 @@ def test_a_key_is_read_once(engine: RocksEngine, monkeypatch: pytest.MonkeyPatch
     database = engine._db
     monkeypatch.setattr(engine, "_db", None)
     assert (engine.get(b"k00001"), engine.get(b"k00002")) == (b"0000000001", b"new")
-    for other in (b"k00003", b"g1"):  # a key that is gone, and a row that no request reads
+    for other in (b"k00003", b"g1"):  # a deleted key, and a row outside the KV table
         with pytest.raises(DiskFailed):
             engine.get(other)
     monkeypatch.setattr(engine, "_db", database)
@@ -52,10 +52,10 @@ def test_a_key_is_read_once(engine: RocksEngine, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("table_bytes", [0, rocks_engine.TABLE_BYTES])
-def test_a_large_batch_is_seen(
+def test_large_batch_is_visible_after_its_last_step(
     engine: RocksEngine, monkeypatch: pytest.MonkeyPatch, table_bytes: int
 ) -> None:
-    """As a table, and as a batch of RocksDB's: until the last step the old rows, then the new ones."""
+    """This holds both for an SST file and for an ordinary write batch."""
     monkeypatch.setattr(rocks_engine, "TABLE_BYTES", table_bytes)
     engine.write(rows(3000))
     before = [engine.get(key) for key, _ in rows(3000)]
@@ -70,7 +70,7 @@ def test_a_large_batch_is_seen(
     engine.close()
 
 
-def test_what_was_prepared_is_seen(engine: RocksEngine) -> None:
+def test_precomputed_batch_updates_the_cache(engine: RocksEngine) -> None:
     engine.write(rows(10))
     assert engine.get(b"k00001") is not None
     prepared = finish(engine.preparing([(key, None) for key, _ in rows(10)]))
@@ -80,7 +80,7 @@ def test_what_was_prepared_is_seen(engine: RocksEngine) -> None:
     engine.close()
 
 
-def test_a_state_that_is_being_loaded_takes_no_room(engine: RocksEngine) -> None:
+def test_cache_stays_empty_while_the_engine_is_loaded(engine: RocksEngine) -> None:
     engine.write(rows(10))
     assert engine.memory()["recent_keys"] == 0
     engine.get(b"m")
@@ -89,7 +89,7 @@ def test_a_state_that_is_being_loaded_takes_no_room(engine: RocksEngine) -> None
     engine.close()
 
 
-def test_room_is_bounded_and_the_newest_stay() -> None:
+def test_size_is_limited_and_the_oldest_rows_are_evicted() -> None:
     share = 20 * ROW
     kept = read_rows(PARTS * share)
     some = rows(PARTS * 40)
@@ -99,10 +99,10 @@ def test_room_is_bounded_and_the_newest_stay() -> None:
     found = [kept.get(key) is not None for key, _ in some]
     assert sum(found) * ROW == kept.size
     assert all(found[-PARTS:]), "the last of forty rounds"
-    assert sum(found[:PARTS]) < PARTS / 50, "the first: not all parts fill alike"
+    assert sum(found[:PARTS]) < PARTS / 50, "the first round; shards fill unevenly"
 
 
-def test_room_is_counted_whatever_happens_to_a_row() -> None:
+def test_size_accounts_for_updates_and_deletes() -> None:
     kept = read_rows(MIB)
     kept.update(rows(3))
     kept.update(
@@ -114,24 +114,24 @@ def test_room_is_counted_whatever_happens_to_a_row() -> None:
     assert kept.size == ROW + 10
 
 
-def test_without_room_nothing_is_kept() -> None:
+def test_size_of_zero_disables_the_cache() -> None:
     kept = read_rows(0)
     kept.update(rows(3))
     kept.add(b"k00001", b"1")
     assert (kept.get(b"k00001"), kept.size) == (None, 0)
 
 
-def test_what_is_forgotten_is_freed_little_by_little() -> None:
+def test_cleared_shards_are_freed_gradually() -> None:
     kept = read_rows(MIB)
     kept.update(rows(100))
     kept.forget()
     assert (kept.get(b"k00001"), kept.size) == (None, 0)
-    assert len(kept._former) == row_cache.PARTS
+    assert len(kept._stale_parts) == row_cache.PARTS
     kept.update(rows(row_cache.PARTS))
-    assert kept._former == []
+    assert kept._stale_parts == []
 
 
-def test_a_very_large_batch_is_not_followed_but_forgets_what_it_may_have_changed() -> None:
+def test_very_large_batch_clears_the_cache() -> None:
     kept = read_rows(16 * MIB)
     kept.update(rows(3))
     kept.update([(key, None) for key, _ in rows(row_cache.FOLLOWED_MAX + 1)])
@@ -140,7 +140,7 @@ def test_a_very_large_batch_is_not_followed_but_forgets_what_it_may_have_changed
     assert kept.size == 0
 
 
-# --- how much room there is
+# --- available memory
 
 
 @pytest.fixture
@@ -164,7 +164,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("4:memory:/x", {"memory/x/memory.limit_in_bytes": 600 * MIB}, 88),
     ],
 )
-def test_a_small_container_keeps_its_memory(
+def test_cgroup_limit_reduces_the_cache_size(
     machine: Path, groups: str, limits: dict[str, object], spare_mib: int
 ) -> None:
     (machine / "proc/self/cgroup").write_text(groups + "\n")
@@ -175,15 +175,15 @@ def test_a_small_container_keeps_its_memory(
     assert memory.spare_bytes(320 * MIB, machine) == spare_mib * MIB
 
 
-def test_a_system_without_groups_has_what_the_machine_has(machine: Path) -> None:
+def test_physical_memory_is_the_limit_without_cgroups(machine: Path) -> None:
     assert memory.spare_bytes(320 * MIB, machine) == 320 * MIB
     assert memory.spare_bytes(0, machine) == 0
 
 
-def test_others_get_the_interpreter_while_everything_is_freed(
+def test_close_releases_the_gil_between_shards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """That is done in a thread, but compiled code does not let go by itself."""
+    """``close`` runs in a thread, but compiled code never releases the GIL by itself."""
     pauses: list[None] = []
     monkeypatch.setattr(row_cache, "give_way", lambda: pauses.append(None))
     RecentRows(MIB).close()

@@ -1,4 +1,4 @@
-"""The rows of a table come in any order, and are not all in memory at once."""
+"""The external sort accepts rows in any order, and does not hold all of them in memory."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_rows_come_back_in_order(count: int, is_shuffled: bool) -> None:
 
 
 @pytest.mark.parametrize("value", [None, b"value"])
-def test_a_flipped_bit_in_what_waits_gives_no_other_row(value: bytes | None) -> None:
+def test_flipped_bit_in_the_spill_file_is_detected(value: bytes | None) -> None:
     file = io.BytesIO()
     rows = finish(in_order([(b"a key of some length", value)], file))
     file.getbuffer()[20] ^= 1
@@ -39,7 +39,7 @@ def test_a_flipped_bit_in_what_waits_gives_no_other_row(value: bytes | None) -> 
 
 
 def test_the_memory_for_deleting_a_tree_does_not_grow_with_it(tmp_path: Path) -> None:
-    """All at once, the rows of these keys and of their history took 23 MB."""
+    """Held in memory all at once, the rows of these keys and their history would take 23 MB."""
     store = Store(RocksEngineFactory(tmp_path).open_current())
     keys = 30_000
     store.apply_batch([(n, KvSet(b"big/%d" % (n * n), bytes(100))) for n in range(1, keys + 1)])
@@ -55,8 +55,8 @@ def test_the_memory_for_deleting_a_tree_does_not_grow_with_it(tmp_path: Path) ->
     store.close()
 
 
-def test_a_deletion_that_is_given_up_keeps_nothing_of_the_engine(tmp_path: Path) -> None:
-    """Its scan would keep the directory locked until the garbage collector comes."""
+def test_abandoned_delete_releases_the_engine(tmp_path: Path) -> None:
+    """Its scan would otherwise keep the directory locked until garbage collection."""
     store = Store(RocksEngineFactory(tmp_path).open_current())
     store.apply_batch([(n, KvSet(b"big/%d" % n, b"")) for n in range(1, 1001)])
     prepared = store.prepare(KvDeleteTree(b"big/"), 1001)
