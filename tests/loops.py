@@ -1,4 +1,4 @@
-"""An event loop whose turns and clock a test moves."""
+"""A fake event loop whose iterations and clock are controlled by the test."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from functools import partial
 
 
 class Loop:
-    """Calls what is due when it is told to."""
+    """Queues callbacks, and runs them when the test calls ``turn``."""
 
     def __init__(self) -> None:
         self.due = []
@@ -19,6 +19,6 @@ class Loop:
         self.due.append(partial(callback, *args))
 
     def turn(self) -> None:
-        """Call what is due by now; after a call that fails, the rest is still due."""
+        """Run one iteration. If a callback raises, the remaining ones stay queued."""
         for _ in range(len(self.due)):
             self.due.pop(0)()

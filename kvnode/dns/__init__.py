@@ -1,16 +1,18 @@
-"""Services and nodes by DNS, as Consul answers: over UDP and TCP, from this node's own copy.
+"""Consul-compatible service discovery over DNS (UDP and TCP), served from this node's copy of the
+catalog.
 
-- ``wire``: reads questions and writes answers; pure.
-- ``zone``: finds the records for a name in the registry; pure, but for the random order.
-- ``recursor``: asks other servers for names that are not of the cluster.
+- ``wire``: parses queries and serializes responses. No I/O.
+- ``catalog``: reads the catalog in steps and caches the results.
+- ``zone``: finds the records for a name in the cluster's domain.
+- ``truncation``: picks a random subset of the records that fits into a response.
+- ``recursor``: forwards queries for external names to the servers in ``dns_recursors``.
 - ``server``: the sockets.
 
-Words: a *question* is a message with one name and one type; names that are not of the cluster are *outside*,
-and are asked for at the servers of ``dns_recursors``. There are no zone transfers,
-updates or DNSSEC.
+Zone transfers, dynamic updates and DNSSEC are not supported.
 
-A question costs little, whatever is asked: what a name leads to is kept until the registry changes, so that a
-large service is read once and not for each packet. Messages, connections and waiting questions are bounded.
+Every query is cheap, because results are cached until the catalog changes. A large service is read
+once, not once per packet. The message size, the number of connections and the number of pending queries
+are limited.
 """
 
 from kvnode.dns.server import DnsServer

@@ -1,7 +1,7 @@
-"""The registry as the DNS server reads it: a little at a time, and what was found is kept until it changes.
+"""Reads the service catalog for the DNS server in slices, and caches the results until they change.
 
-Reading the thousands of instances of a large service takes longer than one turn of the event loop may. So it
-goes on in later turns; meanwhile questions get what was found before, or wait where that is too old.
+Reading a service with thousands of instances takes too long for one event-loop iteration, so the lookup
+continues in later ones. Meanwhile, queries get the previous result, or wait if that is too old.
 """
 
 from __future__ import annotations
@@ -24,38 +24,43 @@ from kvnode.store.readable import Moment, ReadableStore
 T = TypeVar("T")
 
 _BEGUN_MIN: Final = 4
-"""So many pieces take their first steps in a turn however late it is: what a simple question needs."""
+"""The number of lookups that may start in every iteration, however late. One simple query needs this
+many.
+"""
 _STEPS: Final = 32
-"""So many steps lie between two looks at the clock."""
-_FRESH: Final = 10
-"""What took several turns to find out holds for so many times as long although something has changed: else
-a large service whose checks change all the time would take a good part of this node's time."""
-_USABLE: Final = 20
-"""For so many times as long it is used while it is found out anew; after that, questions wait."""
-_KEPT_S: Final = 30.0
-"""For so long it holds if nothing changes."""
-_KEPT_MAX: Final = 2_000
+"""The number of steps between two checks of the time budget."""
+_FRESH_FACTOR: Final = 10
+"""The result of a sliced lookup stays fresh for this multiple of its cost, even if the catalog changes.
+Otherwise a large service with constantly changing checks would use much of the node's CPU time.
+"""
+_STALE_FACTOR: Final = 20
+"""An outdated result is served during its refresh up to this multiple of its cost. After that, queries
+wait.
+"""
+_CACHE_TTL_S: Final = 30.0
+"""The maximum age of a cached result if nothing changes, in seconds."""
+_CACHE_ENTRIES_MAX: Final = 2_000
 
 
 class Unfinished(Exception):
-    """What was asked for takes more than one turn of the loop."""
+    """The lookup continues in later event-loop iterations."""
 
     def __init__(self, end: asyncio.Future[None]) -> None:
-        """``end`` comes when it is worth asking again."""
+        """``end`` completes when the caller should try again."""
         super().__init__()
         self.end = end
 
 
-class _Kept(NamedTuple):
+class _CacheEntry(NamedTuple):
     value: Any
     version: object
     at: float
     took_s: float
-    """0: it was done in one turn."""
+    """The time that the lookup took, or 0 if it finished in its first slice."""
 
 
-class _Work:
-    """Something that is being found out."""
+class _Lookup:
+    """A lookup in progress."""
 
     __slots__ = ("end", "steps", "took_s", "value", "version")
 
@@ -67,7 +72,7 @@ class _Work:
         self.end: asyncio.Future[None] | None = None
 
     def advance(self, clock: Callable[[], float], time_s: float) -> bool:
-        """Go on for some time; True: it is done."""
+        """Run for about ``time_s`` seconds. Return True if the lookup is complete."""
         began = clock()
         try:
             take_share(self.steps, UNLIMITED, deadline(time_s, clock), _STEPS)
@@ -79,44 +84,44 @@ class _Work:
         return False
 
     def finish(self) -> None:
-        """Tell whoever waits."""
+        """Wake the queries that are waiting for this lookup."""
         if self.end is not None:
             self.end.set_result(None)
 
 
 class Healthy(NamedTuple):
-    """The instances of a service that may be given to clients."""
+    """The instances of a service that are healthy enough to be returned to clients."""
 
     instances: tuple[Instance, ...]
     tags: frozenset[str]
-    """All that they have, in lower case."""
+    """The tags of all these instances, in lower case."""
     mark: object
-    """Another one each time that they are read."""
+    """A unique object per read, which serves as the version of results derived from this one."""
 
 
 class Catalog:
-    """Reads of a store, each made once for each state of the registry."""
+    """Cached lookups in the service catalog. Each is computed at most once per catalog version."""
 
     def __init__(self, *, only_passing: bool, clock: Callable[[], float] = time.monotonic) -> None:
-        """Know nothing yet; ``only_passing`` leaves out instances with a warning."""
+        """Start with an empty cache. ``only_passing`` also excludes instances in the warning state."""
         self._only_passing = only_passing
         self._clock = clock
-        self._kept: dict[object, _Kept] = {}
-        self._under_way: dict[object, _Work] = {}
-        """What goes on in later turns, in order."""
-        self._turn: asyncio.Handle | None = None
-        """The next one for it."""
+        self._cache: dict[object, _CacheEntry] = {}
+        self._pending: dict[object, _Lookup] = {}
+        """The unfinished lookups, in round-robin order."""
+        self._next_slice: asyncio.Handle | None = None
+        """The scheduled callback for the next slice."""
         self._share = Share(budget_table.DNS_CATALOG_S, at_least=_BEGUN_MIN)
         self._later = Share(budget_table.DNS_CATALOG_S)
-        """For what goes on."""
+        """The time budget for continuing unfinished lookups."""
         self._store: ReadableStore | None = None
         self._moment: Moment | None = None
         self._version = -1
         self._registry: Registry | None = None
 
     def look_at(self, store: ReadableStore) -> None:
-        """Read from this store from now on."""
-        if store is not self._store:  # other access rules show another one
+        """Use ``store`` for subsequent lookups. Call this before every query."""
+        if store is not self._store:  # an ACL change produces a different filtered store
             self.forget()
             self._store, self._moment = store, None
         moment = store.moment
@@ -125,82 +130,83 @@ class Catalog:
             self._version = self._registry.newest_index()
 
     def forget(self) -> None:
-        """Forget everything, and read nothing on."""
-        self._kept.clear()
-        for work in self._under_way.values():
+        """Clear the cache and cancel all unfinished lookups."""
+        self._cache.clear()
+        for work in self._pending.values():
             work.steps.close()
             work.finish()
-        self._under_way.clear()
+        self._pending.clear()
 
     def find(self, question: object, version: object, begin: Callable[[], Steps[T]]) -> T:
-        """Return what is known, or find it out.
+        """Return a cached result, or compute it.
 
         Args:
-            question: What is asked for.
-            version: Another one when the answer may have changed.
-            begin: Begins to find out.
+            question: The cache key.
+            version: Changes whenever the result may have changed.
+            begin: Returns the steps that compute the result.
 
         Raises:
-            Unfinished: It takes longer.
+            Unfinished: The lookup continues in later iterations, and no usable result is cached.
         """
         now = self._clock()
-        kept = self._kept.get(question)
-        age_s = now - kept.at if kept is not None else 0.0
-        if kept is not None and (
-            age_s < _FRESH * kept.took_s or (kept.version == version and age_s < _KEPT_S)
+        cached = self._cache.get(question)
+        age_s = now - cached.at if cached is not None else 0.0
+        if cached is not None and (
+            age_s < _FRESH_FACTOR * cached.took_s
+            or (cached.version == version and age_s < _CACHE_TTL_S)
         ):
-            return cast("T", kept.value)
-        work = self._under_way.get(question)
+            return cast("T", cached.value)
+        work = self._pending.get(question)
         if work is None:
-            work = _Work(version, begin())
+            work = _Lookup(version, begin())
             if self._share.has_time() and work.advance(self._clock, self._share.left_s()):
-                self._keep(question, work, 0.0)
+                self._store_result(question, work, 0.0)
                 return cast("T", work.value)
-            self._under_way[question] = work
-            self._go_on_later()
-        if kept is not None and age_s < _USABLE * kept.took_s:
-            return cast("T", kept.value)
+            self._pending[question] = work
+            self._schedule_slice()
+        if cached is not None and age_s < _STALE_FACTOR * cached.took_s:
+            return cast("T", cached.value)
         if work.end is None:
             work.end = asyncio.get_running_loop().create_future()
         raise Unfinished(work.end)
 
-    def _go_on_later(self) -> None:
-        if self._turn is None:
-            self._turn = asyncio.get_running_loop().call_soon(self._go_on)
+    def _schedule_slice(self) -> None:
+        if self._next_slice is None:
+            self._next_slice = asyncio.get_running_loop().call_soon(self._run_slice)
 
-    def _go_on(self) -> None:
-        """Give one turn to the work that has waited longest."""
-        self._turn = None
-        if not self._under_way:
+    def _run_slice(self) -> None:
+        """Run one slice of the lookup that has waited longest."""
+        self._next_slice = None
+        if not self._pending:
             return
-        question = next(iter(self._under_way))
-        work = self._under_way.pop(question)
+        question = next(iter(self._pending))
+        work = self._pending.pop(question)
         is_done = True
         try:
             is_done = work.advance(self._clock, self._later.left_s())
             if is_done:
-                self._keep(question, work, work.took_s)
+                self._store_result(question, work, work.took_s)
         except KvnodeError:
-            pass  # the state was replaced meanwhile: whoever waits begins anew
+            pass  # the state was replaced; the waiting queries start again
         finally:
             if is_done:
                 work.finish()
             else:
-                self._under_way[question] = work
-            self._go_on_later()
+                self._pending[question] = work
+            self._schedule_slice()
 
-    def _keep(self, question: object, work: _Work, took_s: float) -> None:
-        if len(self._kept) >= _KEPT_MAX:
-            self._kept = {one: kept for one, kept in self._kept.items() if kept.took_s}
-        if len(self._kept) >= _KEPT_MAX:
-            self._kept.clear()
-        self._kept[question] = _Kept(work.value, work.version, self._clock(), took_s)
+    def _store_result(self, question: object, work: _Lookup, took_s: float) -> None:
+        if len(self._cache) >= _CACHE_ENTRIES_MAX:
+            self._cache = {one: cached for one, cached in self._cache.items() if cached.took_s}
+        if len(self._cache) >= _CACHE_ENTRIES_MAX:
+            self._cache.clear()
+        self._cache[question] = _CacheEntry(work.value, work.version, self._clock(), took_s)
 
-    # -- what is read ---------------------------------------------------------------------------------
+    # -- lookups --------------------------------------------------------------------------------------
 
     def _read(self, question: object, read: Callable[[Registry], Steps[T]]) -> T:
         store = self._store
-        assert store is not None, "look_at comes first"
+        assert store is not None, "call look_at first"
 
         def begin() -> Steps[T]:
             with closing(store.view()) as view:
@@ -209,11 +215,11 @@ class Catalog:
         return self.find(question, self._version, begin)
 
     def healthy(self, service: str) -> Healthy:
-        """Return the instances of a service whose checks allow it; raises as ``find``."""
+        """Return the healthy instances of a service. May raise ``Unfinished``."""
         return self._choose(service, service, self._is_healthy)
 
     def selected(self, selection: Selection) -> Healthy:
-        """Return the instances that a prepared query finds; raises as ``find``."""
+        """Return the instances that a prepared query selects. May raise ``Unfinished``."""
         return self._choose(selection, selection.service, selection.takes)
 
     def _choose(
@@ -236,14 +242,14 @@ class Catalog:
         return states <= {PASSING} if self._only_passing else CRITICAL not in states
 
     def node(self, name: str) -> Node | None:
-        """Return a node, or None."""
-        assert self._registry is not None, "look_at comes first"
+        """Return a node by name, or None."""
+        assert self._registry is not None, "call look_at first"
         return self._registry.node(name)
 
     def owner_of(self, address: str) -> str:
-        """Return the name of the node with an address, else of the service; empty: nobody has it.
+        """Return the name of the node, or else the service, that has an address, or an empty string.
 
-        Raises as ``find``.
+        May raise ``Unfinished``.
         """
         return self._read("addresses", _read_addresses).get(address, "")
 

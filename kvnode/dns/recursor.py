@@ -1,4 +1,4 @@
-"""Asks other DNS servers for names that are not of the cluster."""
+"""Forwards queries for external names to upstream DNS servers."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ _ANSWERED: Final = frozenset({wire.NO_ERROR, wire.NO_SUCH_NAME})
 
 
 class Recursor:
-    """Asks the servers of the settings one after the other."""
+    """Queries the configured upstream servers in order."""
 
     def __init__(self, servers: tuple[str, ...], timeout_s: float) -> None:
-        """Raise ``ValueError`` where a server is no address."""
+        """Parse the servers' addresses. Raises ``ValueError`` if one is invalid."""
         self._servers = servers
         self._addresses = [parse_address(server, DNS_PORT) for server in servers]
         self._timeout_s = timeout_s or _TIMEOUT_S
 
     async def forward(self, message: bytes, *, is_tcp: bool) -> bytes | None:
-        """Return the first server's answer to a message, as it is; None: nobody has one."""
-        ask = _ask_tcp if is_tcp else _ask_udp
+        """Forward a query, and return the first NOERROR or NXDOMAIN response unchanged, or None."""
+        ask = _query_tcp if is_tcp else _query_udp
         for host, port in self._addresses:
             try:
                 async with asyncio.timeout(self._timeout_s):
                     answer = await ask(host, port, message)
-            except (OSError, EOFError) as error:  # a time-out is an OSError, too
-                _LOG.debug("recursor_failed", server=host, error=str(error) or "no answer in time")
+            except (OSError, EOFError) as error:  # a timeout is an OSError too
+                _LOG.debug("recursor_failed", server=host, error=str(error) or "timed out")
                 continue
             if answer[3] & 0xF in _ANSWERED:
                 return answer
         return None
 
     async def addresses(self, names: Sequence[str]) -> dict[str, Sequence[Record]]:
-        """Return the IPv4 addresses of names; none where one is unknown or nobody answers."""
+        """Resolve names to IPv4 address records. A name that cannot be resolved has no records."""
         try:
             async with open_resolver(self._servers, timeout=self._timeout_s, tries=1) as resolver:
                 found = await asyncio.gather(*[_addresses(resolver, name) for name in names])
@@ -63,19 +63,19 @@ async def _addresses(resolver: aiodns.DNSResolver, name: str) -> Sequence[Record
     return [Record(owner, wire.A, ttl, bytes(map(int, ip.split(".")))) for ip, ttl in found.items()]
 
 
-def _is_answer(message: bytes, question: bytes) -> bool:
+def _is_response(message: bytes, question: bytes) -> bool:
     return len(message) >= 12 and message[:2] == question[:2] and message[2] & 0x80 != 0
 
 
 class _Exchange(asyncio.DatagramProtocol):
-    """Waits for the answer to one message."""
+    """Waits for the UDP response to one query."""
 
     def __init__(self, message: bytes) -> None:
         self._message = message
         self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     def datagram_received(self, data: bytes, _: object) -> None:
-        if _is_answer(data, self._message) and not self.answer.done():
+        if _is_response(data, self._message) and not self.answer.done():
             self.answer.set_result(data)
 
     def error_received(self, error: Exception) -> None:
@@ -83,7 +83,7 @@ class _Exchange(asyncio.DatagramProtocol):
             self.answer.set_exception(error)
 
 
-async def _ask_udp(host: str, port: int, message: bytes) -> bytes:
+async def _query_udp(host: str, port: int, message: bytes) -> bytes:
     loop = asyncio.get_running_loop()
     transport, exchange = await loop.create_datagram_endpoint(
         lambda: _Exchange(message), remote_addr=(host, port)
@@ -95,13 +95,13 @@ async def _ask_udp(host: str, port: int, message: bytes) -> bytes:
         transport.close()
 
 
-async def _ask_tcp(host: str, port: int, message: bytes) -> bytes:
+async def _query_tcp(host: str, port: int, message: bytes) -> bytes:
     reader, writer = await asyncio.open_connection(host, port)
     try:
         writer.write(struct.pack("!H", len(message)) + message)
         answer = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
     finally:
         writer.close()
-    if not _is_answer(answer, message):
-        raise ConnectionError("no answer to the question")
+    if not _is_response(answer, message):
+        raise ConnectionError("the response does not match the query")
     return answer

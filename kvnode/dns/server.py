@@ -1,4 +1,4 @@
-"""The sockets: reads messages, lets the zone or another server answer, within bounds."""
+"""The DNS server: receives queries, and serves them from the zone or forwards them upstream."""
 
 from __future__ import annotations
 
@@ -28,33 +28,34 @@ from kvnode.store.readable import ReadableStore
 
 _LOG = structlog.get_logger("kvnode.dns")
 _QUESTIONS_MAX: Final = 4_000
-"""Questions that are remembered, since the same ones come again and again."""
+"""The number of parsed queries to cache, because clients repeat the same ones."""
 _QUESTION_BYTES_MAX: Final = 1_232
-"""Of those; a longer one is read each time."""
-_YEARS_S: Final = 315_360_000
-"""From ten years on, age does not matter."""
+"""Longer queries are not cached."""
+_TEN_YEARS_S: Final = 315_360_000
+"""A ``dns_max_stale_s`` of ten years or more disables the staleness check."""
 _HEADER_BYTES: Final = 12
-_UDP_MORE: Final = 64
-"""The answer to EDNS is not counted, as in Consul."""
+_EDNS_BYTES: Final = 64
+"""Extra space for the EDNS record of a response, which Consul does not count toward the size limit."""
 _NOTIFY: Final = 0x2000
 _ARPA: Final = "arpa."
 
 
 class DnsServer:
-    """One node's DNS port. ``start``, then ``close``."""
+    """The DNS server of one node. Call ``start``, and later ``close``."""
 
     def __init__(
         self, replica: ReplicaFacade, settings: DnsSettings, visible: Callable[[], ReadableStore]
     ) -> None:
-        """Make a server that does not listen yet.
+        """Create a server that is not listening yet.
 
         Args:
-            replica: Says how old this node's copy is, and brings it up to date where that is asked for.
-            settings: The settings.
-            visible: Returns the store as somebody without a token may see it.
+            replica: Reports how stale the local state is, and performs consistent reads if the settings
+                need them.
+            settings: The DNS settings.
+            visible: Returns the store as a client without a token may see it.
 
         Raises:
-            ValueError: A domain or a recursor is none.
+            ValueError: A domain or a recursor address is invalid.
         """
         self._replica = replica
         self._settings = settings
@@ -62,10 +63,12 @@ class DnsServer:
         self._zone = Zone(settings, lambda name: resolve(replica.store.engine.get, name))
         self._recursor = Recursor(settings.dns_recursors, settings.dns_recursor_timeout_s)
         self._flags = wire.RECURSION_AVAILABLE if settings.dns_recursors else 0
-        self._takes_any_age = settings.dns_allow_stale and settings.dns_max_stale_s >= _YEARS_S
+        self._allows_any_staleness = (
+            settings.dns_allow_stale and settings.dns_max_stale_s >= _TEN_YEARS_S
+        )
         self._questions: dict[bytes, Question] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        """Questions that wait for others."""
+        """UDP queries that are waiting for an upstream server, a consistent read or a long lookup."""
         self._clients: set[asyncio.Task[None]] = set()
         self._transports: list[asyncio.DatagramTransport] = []
         self._servers: list[asyncio.Server] = []
@@ -75,10 +78,10 @@ class DnsServer:
     # -- listening ------------------------------------------------------------------------------------
 
     async def start(self, hosts: str, port: int) -> None:
-        """Listen, see ``kvnode.net.addresses.listen_hosts``; port 0 takes a free one.
+        """Listen on ``hosts`` (see ``kvnode.net.addresses.listen_hosts``). Port 0 picks a free port.
 
         Raises:
-            OSError: An address cannot be bound. Then nothing listens.
+            OSError: An address cannot be bound. All sockets have been closed again.
         """
         loop = asyncio.get_running_loop()
         self.port = port
@@ -94,17 +97,17 @@ class DnsServer:
             raise
 
     async def _listen(self, family: int, host: str) -> None:
-        stream = _bound(family, socket.SOCK_STREAM, host, self.port)
+        stream = _bind(family, socket.SOCK_STREAM, host, self.port)
         self.port = stream.getsockname()[1]
         self._servers.append(await asyncio.start_server(self._accept, sock=stream))
-        datagrams = _bound(family, socket.SOCK_DGRAM, host, self.port)
+        datagrams = _bind(family, socket.SOCK_DGRAM, host, self.port)
         transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
             lambda: _Datagrams(self), sock=datagrams
         )
         self._transports.append(transport)
 
     async def close(self) -> None:
-        """Stop at once."""
+        """Close all sockets and cancel pending queries."""
         for transport in self._transports:
             transport.close()
         for server in self._servers:
@@ -118,7 +121,7 @@ class DnsServer:
     # -- UDP ------------------------------------------------------------------------------------------
 
     def take(self, message: bytes, send: Callable[[bytes], None]) -> None:
-        """Answer a datagram, now or later."""
+        """Handle a UDP datagram. ``send`` is called with the response, immediately or later."""
         answer = self.answer(message, is_tcp=False)
         if isinstance(answer, bytes):
             send(answer)
@@ -139,13 +142,13 @@ class DnsServer:
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
-        assert task is not None, "asyncio makes one for each connection"
+        assert task is not None, "asyncio creates a task for each connection"
         if len(self._clients) >= self._settings.tcp_clients_max:
             writer.close()
             return
         self._clients.add(task)
         try:
-            with suppress(OSError, EOFError):  # a time-out is an OSError, too
+            with suppress(OSError, EOFError):  # a timeout is an OSError too
                 await self._serve(reader, writer)
         finally:
             self._clients.discard(task)
@@ -164,12 +167,14 @@ class DnsServer:
             async with asyncio.timeout(self._settings.tcp_idle_s):
                 writer.write(struct.pack("!H", len(body)) + body)
                 await writer.drain()
-            await asyncio.sleep(0)  # others come between: what was received already is read at once
+            await asyncio.sleep(0)  # reading buffered queries never yields, so let other tasks run
 
-    # -- questions ------------------------------------------------------------------------------------
+    # -- queries --------------------------------------------------------------------------------------
 
     def answer(self, message: bytes, *, is_tcp: bool) -> bytes | Coroutine[Any, Any, bytes] | None:
-        """Answer a message: at once, or by a coroutine that asks others; None: it gets no answer."""
+        """Handle a query. Return the response, a coroutine that produces it, or None to ignore the
+        message.
+        """
         if len(message) < _HEADER_BYTES or message[2] & 0x80:
             return None
         if message[2] & 0x78 not in (0, _NOTIFY >> 8):
@@ -185,7 +190,7 @@ class DnsServer:
                     message, question._replace(udp_bytes=None), Reply(wire.REFUSED), 0
                 )
             return self._forward(message, question, is_tcp=is_tcp)
-        if not self._takes_any_age:
+        if not self._allows_any_staleness:
             return self._answer_fresh(message, question, is_tcp=is_tcp)
         return self._answer(message, question, is_tcp=is_tcp)
 
@@ -203,9 +208,9 @@ class DnsServer:
     def _answer(
         self, message: bytes, question: Question, *, is_tcp: bool
     ) -> bytes | Coroutine[Any, Any, bytes]:
-        """Answer from this node's copy."""
+        """Respond from the local state."""
         try:
-            reply = self._look(question, None, is_tcp=is_tcp)
+            reply = self._lookup(question, None, is_tcp=is_tcp)
         except Unresolved as unresolved:
             return self._resolve(message, question, unresolved.names, is_tcp=is_tcp)
         except Unfinished as unfinished:
@@ -220,14 +225,14 @@ class DnsServer:
     async def _answer_later(
         self, message: bytes, question: Question, end: asyncio.Future[None], *, is_tcp: bool
     ) -> bytes:
-        """Answer when more of the registry was read."""
+        """Respond once a long catalog lookup has finished."""
         await asyncio.wait([end])
         if is_tcp:
             await self._tcp_share.wait()
         answer = self._answer(message, question, is_tcp=is_tcp)
         return answer if isinstance(answer, bytes) else await answer
 
-    def _look(self, question: Question, known: Known | None, *, is_tcp: bool) -> Reply | None:
+    def _lookup(self, question: Question, known: Known | None, *, is_tcp: bool) -> Reply | None:
         if self._zone.owns(question.text):
             return self._zone.answer(question, self._visible(), known, is_tcp=is_tcp)
         return self._zone.reverse(question, self._visible())
@@ -236,21 +241,25 @@ class DnsServer:
         self, message: bytes, question: Question, reply: Reply, flags: int, *, is_tcp: bool = True
     ) -> bytes:
         out = wire.write_reply(message[:2], question, reply, flags | self._flags)
-        most = wire.TCP_BYTES_MAX
+        bytes_max = wire.TCP_BYTES_MAX
         if not is_tcp:
-            most = wire.UDP_BYTES
+            bytes_max = wire.UDP_BYTES
             if question.udp_bytes is not None:
-                most = max(most, min(question.udp_bytes, self._settings.udp_bytes_max)) + _UDP_MORE
-        if len(out) > most and reply.additional:  # it may be missing without a word (RFC 2181 §9)
+                bytes_max = (
+                    max(bytes_max, min(question.udp_bytes, self._settings.udp_bytes_max))
+                    + _EDNS_BYTES
+                )
+        # additional records may be omitted without setting TC (RFC 2181 §9)
+        if len(out) > bytes_max and reply.additional:
             reply = reply._replace(additional=())
             out = wire.write_reply(message[:2], question, reply, flags | self._flags)
-        if len(out) > most:
+        if len(out) > bytes_max:
             reply = Reply(reply.code, is_truncated=True)
             out = wire.write_reply(message[:2], question, reply, flags | self._flags)
         return out
 
     async def _answer_fresh(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes:
-        """Answer once this node's copy is as new as the settings ask for."""
+        """Respond once the local state is as fresh as the settings require."""
         try:
             age_s = 0.0
             if self._settings.dns_allow_stale:
@@ -279,7 +288,7 @@ class DnsServer:
         self._replica.read(consistency, done)
         return await found
 
-    # -- other servers --------------------------------------------------------------------------------
+    # -- upstream servers -----------------------------------------------------------------------------
 
     async def _forward(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes:
         answer = await self._recursor.forward(message, is_tcp=is_tcp)
@@ -291,14 +300,14 @@ class DnsServer:
     async def _resolve(
         self, message: bytes, question: Question, names: tuple[str, ...], *, is_tcp: bool
     ) -> bytes:
-        """Ask for names outside, then answer."""
+        """Resolve external names upstream, then respond."""
         known = await self._recursor.addresses(names[:NAMES_OUTSIDE_MAX])
         reply = None
         while reply is None:
             if is_tcp:
                 await self._tcp_share.wait()
             try:
-                reply = self._look(question, known, is_tcp=is_tcp)
+                reply = self._lookup(question, known, is_tcp=is_tcp)
             except Unfinished as unfinished:
                 await asyncio.wait([unfinished.end])
             except KvnodeError:
@@ -307,7 +316,7 @@ class DnsServer:
 
 
 class _Datagrams(asyncio.DatagramProtocol):
-    """One UDP socket."""
+    """Passes the datagrams of one UDP socket to the server."""
 
     def __init__(self, server: DnsServer) -> None:
         self._server = server
@@ -325,8 +334,8 @@ class _Datagrams(asyncio.DatagramProtocol):
             transport.sendto(answer, client)
 
 
-def _bound(family: int, kind: int, host: str, port: int) -> socket.socket:
-    """Return a socket of its own for each family.
+def _bind(family: int, kind: int, host: str, port: int) -> socket.socket:
+    """Create a bound, non-blocking socket. An IPv6 socket does not accept IPv4.
 
     Raises:
         OSError: The address cannot be bound.

@@ -1,4 +1,4 @@
-"""What the DNS server is set to."""
+"""Settings of the DNS server."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from kvnode.config import Config
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DnsSettings(Config):
-    """The operator's settings, and bounds that only tests change."""
+    """The operator's settings, plus limits that only tests change."""
 
     udp_bytes_max: int = 4096
-    """Longest answer over UDP, whatever a client takes: anybody can be named as the one who asks."""
+    """The maximum UDP response size, even if a client accepts more. Source addresses can be spoofed."""
     tcp_clients_max: int = 256
-    """TCP connections at a time; more are closed at once."""
+    """The maximum number of concurrent TCP connections. Further ones are closed immediately."""
     tcp_idle_s: float = 8.0
-    """For a client on TCP to ask the next question, and to take its answer."""
+    """The time that a TCP client has to send its next query, and to read a response."""
     forwarded_max: int = 256
-    """Questions at a time that wait for other servers; more are refused."""
+    """The maximum number of pending UDP queries, such as forwarded ones. Further ones get REFUSED."""

@@ -1,4 +1,4 @@
-"""Chooses by chance which records an answer holds, as many as fit (Consul's rules for truncation)."""
+"""Picks a random subset of records that fits into a response, following Consul's truncation rules."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvnode.dns.wire import (
 )
 
 _UDP_ANSWERS_MAX: Final = 8
-"""Without EDNS, whatever the setting says."""
+"""The maximum number of answers without EDNS, even if ``dns_udp_answer_limit`` is higher."""
 _TCP_ANSWERS_MAX: Final = 4096
 _TCP_SRV_MAX: Final = 1024
 _HEADER_BYTES: Final = 12
@@ -30,28 +30,28 @@ _TCP_SPARE: Final = 12
 
 
 class Item(NamedTuple):
-    """A record of the answer, and what is added for it."""
+    """An answer record and its additional records."""
 
     answer: Record
     additional: tuple[Record, ...] = ()
     node: str = ""
-    """Where the instance is."""
+    """The name of the node that runs the instance."""
     alias: str = ""
-    """The name that it has instead of an address. Its records are looked for once the item is chosen."""
+    """The host name of an instance that has no IP address. It is resolved only if the item is chosen."""
 
 
 class Limits(NamedTuple):
-    """The settings."""
+    """The settings that limit the size of a response."""
 
     a_records: int
-    """0: none."""
+    """The maximum number of address records. 0 means no limit."""
     udp_answers: int
     udp_bytes: int
-    says_truncated: bool
+    sets_truncated_flag: bool
 
     @classmethod
     def of(cls, settings: DnsSettings) -> Limits:
-        """Take them over."""
+        """Extract the limits from the settings."""
         return cls(
             settings.dns_a_record_limit,
             min(_UDP_ANSWERS_MAX, settings.dns_udp_answer_limit),
@@ -69,39 +69,39 @@ def choose(
     is_tcp: bool,
     near: str = "",
 ) -> Reply:
-    """Return an answer with the items, or some of them; one of the node ``near`` comes first.
+    """Build a reply from as many items as fit. An item on the node ``near`` comes first.
 
-    ``follow`` returns the records of an item's alias.
+    ``follow`` resolves an item's alias to its records.
     """
     total = len(items)
     if question.kind != SRV and limits.a_records:
         total = min(total, limits.a_records)
     is_plain = False
     if is_tcp:
-        room = TCP_BYTES_MAX - _TCP_SPARE
-        most = total = min(total, _TCP_SRV_MAX if question.kind == SRV else _TCP_ANSWERS_MAX)
+        free = TCP_BYTES_MAX - _TCP_SPARE
+        count_max = total = min(total, _TCP_SRV_MAX if question.kind == SRV else _TCP_ANSWERS_MAX)
     else:
         size = max(UDP_BYTES, min(question.udp_bytes or 0, limits.udp_bytes))
-        room, most = size - _UDP_SPARE, size // _RECORD_BYTES_MIN
+        free, count_max = size - _UDP_SPARE, size // _RECORD_BYTES_MIN
         if size == UDP_BYTES and total > limits.udp_answers:
-            most, is_plain = limits.udp_answers, True
-    most = min(total, most)
-    # An alias comes first: many clients read from there on.
+            count_max, is_plain = limits.udp_answers, True
+    count_max = min(total, count_max)
+    # A CNAME must stay first, because many clients read the records in order.
     is_alias = bool(items) and items[0].answer.kind == CNAME
-    chosen = list(items[:most]) if is_alias else random.sample(items, most)
+    chosen = list(items[:count_max]) if is_alias else random.sample(items, count_max)
     if near and (own := [item for item in items if item.node == near]):
         first = random.choice(own)
-        chosen = [first, *[item for item in chosen if item is not first]][:most]
+        chosen = [first, *[item for item in chosen if item is not first]][:count_max]
     chosen = [item._replace(additional=follow(item)) if item.alias else item for item in chosen]
     begin = _HEADER_BYTES + len(question.raw)
-    if len(chosen) == total and begin + _whole_length(chosen, begin) <= room:
+    if len(chosen) == total and begin + _whole_length(chosen, begin) <= free:
         additional = [record for item in chosen for record in item.additional]
         return Reply(answer=[item.answer for item in chosen], additional=additional)
-    return _trimmed(chosen, question, room, total, limits, is_plain=is_plain)
+    return _trimmed(chosen, question, free, total, limits, is_plain=is_plain)
 
 
 def _whole_length(items: list[Item], begin: int) -> int:
-    """Return the length of everything, where the first answer stands at ``begin``."""
+    """Return the encoded length of all items, if the first answer starts at offset ``begin``."""
     answers = additional = 0
     for answer, added, _, _ in items:
         answers += _POINTER_BYTES + answer.length
@@ -112,30 +112,30 @@ def _whole_length(items: list[Item], begin: int) -> int:
 
 
 def _owner_length(target: bytes, end: int) -> int:
-    """Return what it takes to name the target of an answer that ends at ``end``."""
+    """Return the encoded length of a reference to the target of an answer that ends at offset ``end``."""
     return _POINTER_BYTES if end < POINTED_MAX else len(target)
 
 
 def _trimmed(
-    chosen: list[Item], question: Question, room: int, total: int, limits: Limits, *, is_plain: bool
+    chosen: list[Item], question: Question, free: int, total: int, limits: Limits, *, is_plain: bool
 ) -> Reply:
-    """Keep what fits; what is added is then the one address of each target."""
+    """Keep the answers that fit, with one additional address record per target."""
     answer: list[Record] = []
     additional: dict[bytes, Record] = {}
     end = _HEADER_BYTES + len(question.raw)
-    room -= end
+    free -= end
     named = len(question.name) if is_plain else _POINTER_BYTES
-    # Up to 4,096 times: most have nothing added, and take the short way.
+    # This loop runs up to 4,096 times. Most items have no additional records and skip the first branch.
     for record, more, _, _ in chosen:
         length = record.length
         end += length + _POINTER_BYTES
-        room -= length + named
+        free -= length + named
         added = None
         if more and more[0].owner == record.target and record.target not in additional:
             added = more[0]
-            room -= added.length
-            room -= len(added.owner) if is_plain else _owner_length(added.owner, end)
-        if room < 0 and answer:
+            free -= added.length
+            free -= len(added.owner) if is_plain else _owner_length(added.owner, end)
+        if free < 0 and answer:
             break
         answer.append(record)
         if added is not None:
@@ -143,5 +143,5 @@ def _trimmed(
     return Reply(
         answer=answer,
         additional=[*additional.values()],
-        is_truncated=limits.says_truncated and len(answer) < total,
+        is_truncated=limits.sets_truncated_flag and len(answer) < total,
     )

@@ -1,10 +1,11 @@
-"""DNS messages (RFC 1035, RFC 6891): reads questions, writes answers.
+"""Parses DNS queries and serializes responses (RFC 1035, RFC 6891).
 
-By hand, since this runs on the loop that serves everything else: with dnslib an answer takes 280 µs of
-processor time, with dnspython 790 µs. The data of a record are a line or two in ``zone``, so a library for
-the rare kinds would make nothing shorter. The tests read all messages with dnslib, too.
+This does not use a library, because it runs on the event loop that serves all other requests. A
+response takes 280 µs of CPU time with dnslib and 790 µs with dnspython. Each record type needs only a
+line or two in ``zone``, so a library would not shorten the code either. The tests parse all messages
+with dnslib.
 
-Names are kept as they stand in a message, without pointers.
+Names are held in wire format, without compression pointers.
 """
 
 from __future__ import annotations
@@ -23,46 +24,46 @@ RESPONSE, AUTHORITATIVE, TRUNCATED, RECURSION_DESIRED, RECURSION_AVAILABLE, CHEC
 OPCODE: Final = 0x7800
 
 UDP_BYTES: Final = 512
-"""What every client takes."""
+"""The response size that every client accepts."""
 TCP_BYTES_MAX: Final = 65_535
 _NAME_BYTES_MAX: Final = 255
 _LABEL_BYTES_MAX: Final = 63
 _POINTER: Final = 0xC000
 POINTED_MAX: Final = 0x4000
-"""A name that begins here or later cannot be pointed to."""
+"""Compression pointers can only refer to offsets below this."""
 _QUESTION_AT: Final = 12
-"""Where the name that was asked for begins: right behind the header."""
+"""The offset of the question's name, directly after the header."""
 _SUBNET: Final = 8
-"""The option that names a client's network (RFC 7871)."""
+"""The code of the EDNS Client Subnet option (RFC 7871)."""
 _HEADER = struct.Struct("!6H")
 _ROW = struct.Struct("!HHIH")
 _ESCAPED: Final = frozenset(b".\\\"'@;() ")
-"""What gets a backslash in a name's text, besides what cannot be printed."""
+"""The printable characters that are escaped with a backslash in the text form of a name."""
 
 
 class Malformed(ValueError):
-    """A message that is none."""
+    """The data is not a valid DNS query."""
 
 
 class Question(NamedTuple):
-    """A message with a question."""
+    """A parsed query with one question."""
 
     flags: int
     name: bytes
-    """As it was written, in any case."""
+    """The name in wire format, in its original case."""
     text: str
-    """The same for people and for look-ups: in lower case, with a dot at its end."""
+    """The name as lower-case text with a trailing dot, for lookups and logs."""
     kind: int
     raw: bytes
-    """The question, to be repeated in the answer."""
+    """The question section, which the response repeats."""
     udp_bytes: int | None
-    """How long an answer the client takes by EDNS; None: it does not speak it."""
+    """The UDP response size that the client advertises with EDNS, or None without EDNS."""
     subnet: bytes
-    """The option for its network; empty: none."""
+    """The data of the Client Subnet option, or empty."""
 
     @property
     def labels(self) -> list[str]:
-        """The parts of the name's text."""
+        """The labels of the name."""
         return split_name(self.text)
 
 
@@ -70,16 +71,16 @@ class Record(NamedTuple):
     """A resource record."""
 
     owner: bytes
-    """Empty: the name that was asked for."""
+    """The record's name in wire format. Empty means the name in the question."""
     kind: int
     ttl: int
     data: bytes
     target: bytes = b""
-    """The name that ``data`` ends in, if any: the records behind point to it."""
+    """The name at the end of ``data``, if any. Later records refer to it with a compression pointer."""
 
     @property
     def length(self) -> int:
-        """Bytes besides the owner's name."""
+        """The encoded length without the owner name."""
         return _ROW.size + len(self.data)
 
 
@@ -87,7 +88,7 @@ class Record(NamedTuple):
 
 
 def split_name(text: str) -> list[str]:
-    """Return the labels of a name; a dot behind a backslash is none between two."""
+    """Split a name into labels. A dot that is escaped with a backslash is not a separator."""
     labels, begin, at = [], 0, 0
     while at < len(text):
         if text[at] == "\\":
@@ -100,28 +101,28 @@ def split_name(text: str) -> list[str]:
 
 
 def encode_name(text: str) -> bytes:
-    """Return a name as it stands in a message.
+    """Encode a name in wire format.
 
     Raises:
-        ValueError: It is no name: a part is empty or too long, or all of it.
+        ValueError: A label is empty or too long, or the whole name is too long.
     """
     parts = []
     for label in text.removesuffix(".").split(".") if text.strip(".") else ():
         raw = label.encode()
         if not 0 < len(raw) <= _LABEL_BYTES_MAX:
-            raise ValueError(f"no DNS name: {text[:80]!r}")
+            raise ValueError(f"not a valid DNS name: {text[:80]!r}")
         parts.append(bytes([len(raw)]) + raw)
     name = b"".join(parts) + b"\0"
     if len(name) > _NAME_BYTES_MAX:
-        raise ValueError(f"no DNS name: {text[:80]!r}")
+        raise ValueError(f"not a valid DNS name: {text[:80]!r}")
     return name
 
 
 def _text_of(labels: Iterable[bytes]) -> str:
-    return ".".join([*["".join(map(_shown, label.lower())) for label in labels], ""]) or "."
+    return ".".join([*["".join(map(_escape, label.lower())) for label in labels], ""]) or "."
 
 
-def _shown(byte: int) -> str:
+def _escape(byte: int) -> str:
     if byte in _ESCAPED:
         return f"\\{chr(byte)}"
     return chr(byte) if 0x20 < byte < 0x7F else f"\\{byte:03}"
@@ -131,16 +132,16 @@ def _shown(byte: int) -> str:
 
 
 def read_question(message: bytes) -> Question:
-    """Read a message with one question.
+    """Parse a query with exactly one question.
 
     Raises:
-        Malformed: It is none.
+        Malformed: The message is not such a query.
     """
     if len(message) < _HEADER.size:
-        raise Malformed("no header")
+        raise Malformed("the header is incomplete")
     _, flags, questions, answers, authorities, additional = _HEADER.unpack_from(message)
     if questions != 1 or answers > 1 or authorities > 1 or additional > 2:
-        raise Malformed("not one question")
+        raise Malformed("expected exactly one question")
     labels, at = _read_labels(message, _QUESTION_AT)
     kind, _ = _unpack("!HH", message, at)
     raw = message[_QUESTION_AT : at + 4]
@@ -152,7 +153,7 @@ def read_question(message: bytes) -> Question:
         at += _ROW.size
         data = message[at : at + length]
         if len(data) != length:
-            raise Malformed("a record ends too early")
+            raise Malformed("a record is truncated")
         at += length
         if row_kind == OPT:
             udp_bytes, subnet = size, _read_subnet(data)
@@ -162,12 +163,12 @@ def read_question(message: bytes) -> Question:
 
 def _unpack(form: str, message: bytes, at: int) -> tuple[int, ...]:
     if at + struct.calcsize(form) > len(message):
-        raise Malformed("the message ends too early")
+        raise Malformed("the message is truncated")
     return struct.unpack_from(form, message, at)
 
 
 def _read_labels(message: bytes, at: int) -> tuple[list[bytes], int]:
-    """Return a name's labels, and where it ends. No name in a question needs a pointer."""
+    """Return a name's labels and its end offset. Compression pointers are rejected; queries need none."""
     labels: list[bytes] = []
     begin = at
     while at < len(message):
@@ -179,17 +180,17 @@ def _read_labels(message: bytes, at: int) -> tuple[list[bytes], int]:
             break
         labels.append(message[at : at + length])
         at += length
-    raise Malformed("no name")
+    raise Malformed("invalid name")
 
 
 def _read_subnet(options: bytes) -> bytes:
-    """Return the option for the client's network."""
+    """Return the data of the Client Subnet option, or empty bytes."""
     at = 0
     while at < len(options):
         code, length = _unpack("!HH", options, at)
         at += 4
         if at + length > len(options):
-            raise Malformed("an option ends too early")
+            raise Malformed("an option is truncated")
         if code == _SUBNET and length >= 4:
             return options[at : at + length]
         at += length
@@ -200,7 +201,7 @@ def _read_subnet(options: bytes) -> bytes:
 
 
 class Reply(NamedTuple):
-    """What a message with an answer holds, besides the question."""
+    """The content of a response, apart from the question that it repeats."""
 
     code: int = NO_ERROR
     answer: Sequence[Record] = ()
@@ -210,7 +211,7 @@ class Reply(NamedTuple):
 
 
 def write_reply(message_id: bytes, question: Question, reply: Reply, flags: int) -> bytes:
-    """Write an answer."""
+    """Serialize a response, with name compression."""
     out = bytearray(_QUESTION_AT)
     out += question.raw
     places = {question.name: _QUESTION_AT, b"": _QUESTION_AT}
@@ -244,14 +245,14 @@ def write_reply(message_id: bytes, question: Question, reply: Reply, flags: int)
 def _opt(question: Question) -> bytes:
     option = b""
     if subnet := question.subnet:
-        # The answer holds for all networks, not only for the one that was named.
+        # Set the scope prefix length to 0: the response is valid for all networks.
         subnet = subnet[:3] + b"\0" + subnet[4:]
         option = struct.pack("!HH", _SUBNET, len(subnet)) + subnet
     return b"\0" + _ROW.pack(OPT, question.udp_bytes or 0, 0, len(option)) + option
 
 
 def write_error(message: bytes, code: int) -> bytes:
-    """Answer a message that cannot be read, or is not to be."""
+    """Build a header-only error response to a malformed or rejected query."""
     flags = int.from_bytes(message[2:4], "big")
     kept = flags & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED)
     return message[:2] + struct.pack("!5H", RESPONSE | kept | code, 0, 0, 0, 0)

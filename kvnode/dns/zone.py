@@ -1,4 +1,4 @@
-"""Finds the records for a name of the cluster, by the rules of Consul 1.8.7."""
+"""Finds the records for a name in the cluster's domain, following the rules of Consul 1.8.7."""
 
 from __future__ import annotations
 
@@ -23,50 +23,50 @@ from kvnode.store.readable import ReadableStore
 from kvnode.text.decoding import parse_duration_s
 
 _KINDS: Final = frozenset({"service", "connect", "ingress", "node", "query", "addr"})
-"""What a name is for: the last of these labels says it."""
+"""The labels that select the kind of lookup. The rightmost one in a name applies."""
 _NODE_TYPES: Final = frozenset({wire.A, wire.AAAA, wire.ANY, wire.TXT})
-_EITHER: Final = frozenset({wire.SRV, wire.ANY, wire.NS, wire.TXT})
-"""Questions that are answered with addresses of both families; A and AAAA with those of one."""
-_DEEP: Final = 3
-"""So many times a name may lead to another one of the cluster."""
+_BOTH_FAMILIES: Final = frozenset({wire.SRV, wire.ANY, wire.NS, wire.TXT})
+"""The query types that get both IPv4 and IPv6 addresses. A and AAAA get only their own family."""
+_ALIAS_DEPTH_MAX: Final = 3
+"""The maximum length of a chain of aliases within the cluster's domain."""
 NAMES_OUTSIDE_MAX: Final = 32
-"""Names of other servers that one answer may lead to."""
+"""The maximum number of external names that are resolved for one response."""
 _SERVERS_MAX: Final = 3
-_NO_HOST: Final = re.compile(r"[^A-Za-z0-9\\-]")
+_INVALID_HOST_CHAR: Final = re.compile(r"[^A-Za-z0-9\\-]")
 _TEXT_BYTES: Final = 255
 _TTL_MAX: Final = 2**31 - 1
 """RFC 2181 §8."""
 Known = Mapping[str, Sequence[Record]]
-"""What other servers said of names outside."""
+"""The records that upstream servers returned for external names."""
 Resolve = Callable[[str], Sequence[Record]]
-"""Returns the records of a name that an address was given as."""
+"""Resolves a host name that was registered as an address."""
 
 
 class Unresolved(Exception):
-    """Names outside have to be asked for first."""
+    """These external names must be resolved upstream before the query can be answered."""
 
     def __init__(self, names: Iterable[str]) -> None:
         super().__init__()
         self.names = tuple(names)
 
 
-class _Found(NamedTuple):
-    """What a service's name leads to."""
+class _ServiceRecords(NamedTuple):
+    """The candidate records for a service lookup."""
 
     items: tuple[Item, ...]
     aliases: tuple[Item, ...] = ()
-    """Instances that are at another name; one of them counts where there is no address."""
+    """Instances whose address is a host name. One of them is used if no instance has an IP address."""
     names: tuple[str, ...] = ()
-    """The first names that an answer may lead to: other servers are asked before it is chosen."""
+    """The first aliases that a response may refer to. They are resolved before the records are chosen."""
     near: str = ""
     """The node whose instance comes first."""
 
 
 class Zone:
-    """The names of one cluster."""
+    """Answers queries for the names in the cluster's domains."""
 
     def __init__(self, settings: DnsSettings, find_query: Callable[[str], Query | None]) -> None:
-        """Know the settings; raises ``ValueError`` for a domain that is no name.
+        """Configure the zone. Raises ``ValueError`` if the domain is not a valid DNS name.
 
         ``find_query`` returns the prepared query for a name.
         """
@@ -85,23 +85,23 @@ class Zone:
         self._limits = Limits.of(settings)
 
     def owns(self, text: str) -> bool:
-        """Whether a name, in lower case, is one of the cluster."""
+        """Return whether a lower-case name is in one of the cluster's domains."""
         return any(text == domain or text.endswith(f".{domain}") for domain in self._domains)
 
     def close(self) -> None:
-        """Read nothing more of the store."""
+        """Cancel unfinished lookups and clear the cache."""
         self._catalog.forget()
 
-    # -- questions ------------------------------------------------------------------------------------
+    # -- queries --------------------------------------------------------------------------------------
 
     def answer(
         self, question: Question, store: ReadableStore, known: Known | None, *, is_tcp: bool
     ) -> Reply:
-        """Answer a question for a name of the cluster.
+        """Answer a query for a name in the cluster's domain.
 
         Raises:
-            Unresolved: It leads to names outside, and ``known`` is None.
-            Unfinished: It takes longer.
+            Unresolved: The response needs external names, and ``known`` is None.
+            Unfinished: The catalog lookup continues in later event-loop iterations.
         """
         self._catalog.look_at(store)
         if question.kind == wire.SOA:
@@ -114,23 +114,25 @@ class Zone:
             return Reply(wire.NOT_IMPLEMENTED)
         missing: dict[str, None] = {}
 
-        def ask_outside(name: str) -> Sequence[Record]:
+        def resolve_external(name: str) -> Sequence[Record]:
             if known is None and self._settings.dns_recursors:
                 missing[name] = None
             return (known or {}).get(name, ())
 
-        found = self._find(question.text, question.kind, ask_outside, _DEEP)
-        if isinstance(found, _Found):
-            resolve = self._resolver(ask_outside, _DEEP)
+        found = self._find(question.text, question.kind, resolve_external, _ALIAS_DEPTH_MAX)
+        if isinstance(found, _ServiceRecords):
+            resolve = self._resolver(resolve_external, _ALIAS_DEPTH_MAX)
             found = self._choose(found, question, resolve, is_tcp=is_tcp)
         if missing:
             raise Unresolved(missing)
         return found
 
     def _choose(
-        self, found: _Found, question: Question, resolve: Resolve, *, is_tcp: bool
+        self, found: _ServiceRecords, question: Question, resolve: Resolve, *, is_tcp: bool
     ) -> Reply:
-        """Answer with some instances. Only their names are followed: there may be thousands of others."""
+        """Choose the instances for a response. Only their aliases are resolved; there may be thousands
+        more.
+        """
 
         def follow(item: Item) -> tuple[Record, ...]:
             return tuple([record._replace(ttl=item.answer.ttl) for record in resolve(item.alias)])
@@ -147,10 +149,10 @@ class Zone:
         return reply
 
     def reverse(self, question: Question, store: ReadableStore) -> Reply | None:
-        """Answer a question for the name of an address; None: nobody here has it.
+        """Answer a reverse lookup. Returns None if no node or service has the address.
 
         Raises:
-            Unfinished: It takes longer.
+            Unfinished: The catalog lookup continues in later event-loop iterations.
         """
         self._catalog.look_at(store)
         address = _address_of(question.text)
@@ -163,14 +165,14 @@ class Zone:
         authority = [self._soa()] if question.kind == wire.SOA else []
         return Reply(answer=[Record(b"", wire.PTR, 0, target, target)], authority=authority)
 
-    def _find(self, text: str, kind: int, outside: Resolve, deep: int) -> Reply | _Found:
+    def _find(self, text: str, kind: int, external: Resolve, depth: int) -> Reply | _ServiceRecords:
         domain = next(name for name in self._domains if f".{text}".endswith(f".{name}"))
         labels = wire.split_name(text.removesuffix(domain))
         for at in reversed(range(len(labels))):
             what, parts, rest = labels[at], labels[:at], labels[at + 1 :]
             if what in _KINDS:
                 break
-            if kind == wire.SRV and what.startswith("_"):  # "service" may be left out
+            if kind == wire.SRV and what.startswith("_"):  # the "service" label is optional
                 what, parts = "service", labels[: at + 1]
                 break
         else:
@@ -182,31 +184,32 @@ class Zone:
         if not parts or rest not in ([], [self._datacenter]):
             return self._no_such_name()
         if what == "node":
-            return self._node(".".join(parts), kind, self._resolver(outside, deep))
+            return self._node(".".join(parts), kind, self._resolver(external, depth))
         if what == "service":
             return self._service(text, *_service_and_tag(parts), kind)
         if what == "query":
             return self._query(text, ".".join(parts), kind)
-        return self._no_such_name()  # there is no service mesh
+        return self._no_such_name()  # service mesh lookups are not supported
 
-    def _resolver(self, outside: Resolve, deep: int) -> Resolve:
-        """Return what finds other names: those of the cluster here, ``deep`` times in a row at most.
+    def _resolver(self, external: Resolve, depth: int) -> Resolve:
+        """Return a function that resolves aliases. Chains within the cluster are followed ``depth``
+        times.
 
-        Each is looked for once, although all instances of a service may be at the same name.
+        Each name is resolved only once, because all instances of a service may have the same one.
         """
         known: dict[str, Sequence[Record]] = {}
 
         def resolve(name: str) -> Sequence[Record]:
             if name not in known:
-                known[name] = look_for(name)
+                known[name] = lookup(name)
             return known[name]
 
-        def look_for(name: str) -> Sequence[Record]:
+        def lookup(name: str) -> Sequence[Record]:
             if not self.owns(name.lower()):
-                return outside(name)
-            if not deep:
+                return external(name)
+            if not depth:
                 return ()
-            found = self._find(name.lower(), wire.ANY, outside, deep - 1)
+            found = self._find(name.lower(), wire.ANY, external, depth - 1)
             if isinstance(found, Reply):
                 records = list(found.answer)
             else:
@@ -222,13 +225,13 @@ class Zone:
 
     # -- services -------------------------------------------------------------------------------------
 
-    def _service(self, text: str, name: str, tag: str, kind: int) -> Reply | _Found:
+    def _service(self, text: str, name: str, tag: str, kind: int) -> Reply | _ServiceRecords:
         healthy = self._catalog.healthy(name)
         if not healthy.instances or (tag and tag not in healthy.tags):
             return self._no_such_name()
         return self._instances(text, healthy, name, tag, None, kind)
 
-    def _query(self, text: str, name: str, kind: int) -> Reply | _Found:
+    def _query(self, text: str, name: str, kind: int) -> Reply | _ServiceRecords:
         query = self._find_query(name)
         if query is None:
             return self._no_such_name()
@@ -242,16 +245,18 @@ class Zone:
 
     def _instances(
         self, text: str, chosen: Healthy, name: str, tag: str, ttl_s: int | None, kind: int
-    ) -> _Found:
-        """Answer with the instances that were chosen of a service; ``ttl_s`` None: as the settings say."""
+    ) -> _ServiceRecords:
+        """Build the records for a service's instances. If ``ttl_s`` is None, the settings provide the
+        TTL.
+        """
 
-        def begin() -> Steps[_Found]:
+        def begin() -> Steps[_ServiceRecords]:
             ttl = self._service_ttl(name) if ttl_s is None else min(ttl_s, _TTL_MAX)
-            fitting = (one for one in chosen.instances if not tag or _has_tag(one, tag))
+            matching = (one for one in chosen.instances if not tag or _has_tag(one, tag))
             if kind == wire.SRV:
-                found = yield from self._targets(fitting, text, ttl)
+                found = yield from self._targets(matching, text, ttl)
             else:
-                found = yield from self._addresses(fitting, text, kind, ttl)
+                found = yield from self._addresses(matching, text, kind, ttl)
             if not self._settings.dns_recursors:
                 return found
             return found._replace(
@@ -261,64 +266,68 @@ class Zone:
         return self._catalog.find((text, kind), (chosen.mark, ttl_s), begin)
 
     def _first_names(self, items: Iterable[Item]) -> Steps[tuple[str, ...]]:
-        """Return the first names outside, and the first ones of the cluster, which may lead there."""
-        outside: dict[str, None] = {}
-        inside: dict[str, None] = {}
+        """Return the first external aliases, and the first internal ones, which may lead to external
+        names.
+        """
+        external: dict[str, None] = {}
+        internal: dict[str, None] = {}
         for item in items:
             if item.alias:
-                names = inside if self.owns(item.alias.lower()) else outside
+                names = internal if self.owns(item.alias.lower()) else external
                 if len(names) < NAMES_OUTSIDE_MAX:
                     names[item.alias] = None
             yield
-        return (*outside, *inside)
+        return (*external, *internal)
 
     def _service_ttl(self, name: str) -> int:
-        """Return the time to live of its own, else that of the longest pattern with a * at its end."""
+        """Return the TTL configured for a service, or else for the longest matching ``prefix*`` pattern."""
         patterns = [name, *[name[:end] + "*" for end in range(len(name), -1, -1)]]
         return next((self._ttls[pattern] for pattern in patterns if pattern in self._ttls), 0)
 
     def _addresses(
         self, instances: Iterable[Instance], text: str, kind: int, ttl: int
-    ) -> Steps[_Found]:
-        """Answer with the addresses of the instances, each once."""
+    ) -> Steps[_ServiceRecords]:
+        """Build the address records of the instances, without duplicates."""
         items: dict[Record, Item] = {}
         aliases = []
         for instance in instances:
-            place, _ = _place(instance, text, kind)
+            place, _ = _instance_address(instance, text, kind)
             if isinstance(place, str):
                 if records := _alias(place, ttl, lambda _: ()):
-                    aliases.append(Item(records[0], alias=_full(place)))
+                    aliases.append(Item(records[0], alias=_fqdn(place)))
             elif place is not None and (record := _address_record(place, kind, ttl)):
                 items.setdefault(record, Item(record, node=instance.node.name))
             yield
-        return _Found(tuple(items.values()), tuple(aliases))
+        return _ServiceRecords(tuple(items.values()), tuple(aliases))
 
-    def _targets(self, instances: Iterable[Instance], text: str, ttl: int) -> Steps[_Found]:
-        """Answer with the port of each instance, and with a name for its address."""
+    def _targets(
+        self, instances: Iterable[Instance], text: str, ttl: int
+    ) -> Steps[_ServiceRecords]:
+        """Build an SRV record for each instance, with the additional records for its target."""
         items: dict[tuple[str, str, int], Item] = {}
         for instance in instances:
             yield
             node, service = instance.node, instance.service
-            place, is_nodes = _place(instance, text, wire.SRV)
+            place, is_node_address = _instance_address(instance, text, wire.SRV)
             more: list[Record] = []
             alias = ""
             if place is None:
                 continue
             if isinstance(place, str):
-                target, alias = _name(place), _full(place)
+                target, alias = _name(place), _fqdn(place)
             else:
-                label = f"{node.name}.node" if is_nodes else f"{place.packed.hex()}.addr"
+                label = f"{node.name}.node" if is_node_address else f"{place.packed.hex()}.addr"
                 target = _name(f"{label}.{self._datacenter}.{self.domain}")
                 record = _address_record(place, wire.SRV, ttl)
                 if target is not None and record is not None:
                     more = [record._replace(owner=target)]
-                    more += _texts(node, ttl, target) if is_nodes else []
+                    more += _txt_records(node, ttl, target) if is_node_address else []
             if target is not None:
                 data = struct.pack("!HHH", 1, _weight(instance) & 0xFFFF, service.port & 0xFFFF)
                 answer = Record(b"", wire.SRV, ttl, data + target, target)
                 key = (node.name, service.address, service.port)
                 items.setdefault(key, Item(answer, tuple(more), node.name, alias))
-        return _Found(tuple(items.values()))
+        return _ServiceRecords(tuple(items.values()))
 
     # -- nodes and addresses --------------------------------------------------------------------------
 
@@ -326,7 +335,7 @@ class Zone:
         node = self._catalog.node(name)
         if node is None:
             return self._no_such_name()
-        texts = _texts(node, self._node_ttl, b"")
+        texts = _txt_records(node, self._node_ttl, b"")
         if kind == wire.TXT:
             return Reply(answer=texts)
         records = self._of_node(node, kind, resolve)
@@ -335,7 +344,7 @@ class Zone:
         return Reply(answer=records, additional=texts)
 
     def _of_node(self, node: Node, kind: int, resolve: Resolve) -> list[Record]:
-        """Return the address of a node, or the name that it has instead."""
+        """Return a node's address record, or a CNAME if its address is a host name."""
         address = _translated(node.address, node.tagged_addresses, kind)
         place = _parse_ip(address)
         if place is None:
@@ -344,7 +353,7 @@ class Zone:
         return [record] if record is not None else []
 
     def _address(self, parts: list[str], text: str) -> Reply:
-        """Answer for a name that holds an address in hexadecimal digits."""
+        """Answer an ``addr`` query, whose first label is an IP address in hexadecimal."""
         if len(parts) != 1:
             return self._no_such_name()
         kind = {4: wire.A, 16: wire.AAAA}.get(len(parts[0]) // 2)
@@ -365,11 +374,13 @@ class Zone:
         return Record(self._apex, wire.SOA, least, names + numbers)
 
     def _name_servers(self) -> tuple[list[Record], list[Record]]:
-        """Return some healthy members as the zone's name servers, and their addresses."""
+        """Return NS records for up to three healthy members, and their glue records."""
         servers, glue = [], []
         members = self._catalog.healthy(MEMBER_SERVICE).instances
-        fitting = [member.node for member in members if not _NO_HOST.search(member.node.name)]
-        for node in random.sample(fitting, min(_SERVERS_MAX, len(fitting))):
+        matching = [
+            member.node for member in members if not _INVALID_HOST_CHAR.search(member.node.name)
+        ]
+        for node in random.sample(matching, min(_SERVERS_MAX, len(matching))):
             name = _name(f"{node.name}.node.{self._datacenter}.{self.domain}".lower())
             if name is not None:
                 servers.append(Record(self._apex, wire.NS, self._node_ttl, name, name))
@@ -402,12 +413,12 @@ def _parse_ip(text: str) -> Ip | None:
     return getattr(found, "ipv4_mapped", None) or found
 
 
-def _full(name: str) -> str:
+def _fqdn(name: str) -> str:
     return name if name.endswith(".") else f"{name}."
 
 
 def _name(text: str) -> bytes | None:
-    """Return a name as in messages; None: it cannot be one."""
+    """Encode a name in wire format, or return None if it is invalid."""
     try:
         return encode_name(text)
     except ValueError:
@@ -415,40 +426,40 @@ def _name(text: str) -> bytes | None:
 
 
 def _translated(address: str, tagged: Iterable[tuple[str, str]], kind: int) -> str:
-    """Return the tagged address that fits a question, else the usual one, whether it fits or not."""
+    """Return the tagged address for a query type, or else the default address, whatever its family."""
     tags = {wire.A: ("lan_ipv4",), wire.AAAA: ("lan_ipv6",)}.get(kind, ("lan_ipv6", "lan_ipv4"))
     others = dict(tagged)
     return next((others[tag] for tag in tags if others.get(tag)), address)
 
 
-def _place(instance: Instance, text: str, kind: int) -> tuple[Ip | str | None, bool]:
-    """Return where an instance is, an address or a name, and whether that is its node's."""
+def _instance_address(instance: Instance, text: str, kind: int) -> tuple[Ip | str | None, bool]:
+    """Return an instance's IP address or host name, and whether that is its node's address."""
     node, service = instance.node, instance.service
     tagged = [(name, address) for name, address, _ in service.tagged_addresses]
     of_service = _translated(service.address, tagged, kind)
     of_node = _translated(node.address, node.tagged_addresses, kind)
     node_ip = _parse_ip(of_node)
-    if of_service and not (_full(of_service).lower() == text and node_ip is not None):
+    if of_service and not (_fqdn(of_service).lower() == text and node_ip is not None):
         return _parse_ip(of_service) or of_service, False
     return node_ip or of_node or None, True
 
 
 def _address_record(place: Ip, kind: int, ttl: int) -> Record | None:
     own = wire.A if place.version == 4 else wire.AAAA
-    return Record(b"", own, ttl, place.packed) if kind in _EITHER or kind == own else None
+    return Record(b"", own, ttl, place.packed) if kind in _BOTH_FAMILIES or kind == own else None
 
 
 def _alias(name: str, ttl: int, resolve: Resolve) -> list[Record]:
-    """Return a record that leads to another name, and what is known of that."""
+    """Return a CNAME record for a name, followed by the records that the name resolves to."""
     target = _name(name)
     if target is None:
         return []
-    more = [record._replace(ttl=ttl) for record in resolve(_full(name))]
+    more = [record._replace(ttl=ttl) for record in resolve(_fqdn(name))]
     return [Record(b"", wire.CNAME, ttl, target, target), *more]
 
 
-def _texts(node: Node, ttl: int, owner: bytes) -> list[Record]:
-    """Return a node's metadata as texts, ``key=value`` (RFC 1464)."""
+def _txt_records(node: Node, ttl: int, owner: bytes) -> list[Record]:
+    """Return a node's metadata as ``key=value`` TXT records (RFC 1464)."""
     records = []
     for key, value in node.meta:
         text = value
@@ -462,7 +473,7 @@ def _texts(node: Node, ttl: int, owner: bytes) -> list[Record]:
 
 
 def _weight(instance: Instance) -> int:
-    """Return the weight for the worst of an instance's checks."""
+    """Return an instance's SRV weight, which depends on the worst status of its checks."""
     states = {check.status for check in instance.checks}
     if not states <= {PASSING, WARNING}:
         return 1
@@ -470,7 +481,7 @@ def _weight(instance: Instance) -> int:
 
 
 def _address_of(text: str) -> str:
-    """Return the address that a name below ``arpa.`` stands for; empty: none."""
+    """Return the IP address that a name under ``arpa.`` represents, or an empty string."""
     labels = text.removesuffix(".").split(".")
     if text.endswith(".in-addr.arpa.") and len(labels) == 6:
         return ".".join(reversed(labels[:4]))

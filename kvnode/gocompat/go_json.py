@@ -1,7 +1,7 @@
-"""Reads JSON from clients as Go's decoder does.
+"""Decodes JSON from clients the way Go's decoder does.
 
-Member names match in upper and lower case, unknown members are ignored, ``null`` means the default, and
-anything after the document is ignored. Error messages are close to Go's.
+Field names are case-insensitive, unknown fields are ignored, ``null`` means the default, and anything
+after the document is ignored. Error messages are close to Go's.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _SPACE = " \t\r\n"
 _NOT_BASE64 = re.compile("[^A-Za-z0-9+/=]")
 
 
-def _refuse_constant(name: str) -> Any:
+def _reject_constant(name: str) -> Any:
     raise ValueError(f"invalid character {name[0]!r} looking for beginning of value")
 
 
@@ -45,9 +45,9 @@ def _parse_int(text: str) -> int:
     return int(text)
 
 
-_DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
+_DECODER = json.JSONDecoder(parse_constant=_reject_constant)
 _BODY_DECODER = json.JSONDecoder(
-    parse_constant=_refuse_constant, parse_float=_parse_float, parse_int=_parse_int
+    parse_constant=_reject_constant, parse_float=_parse_float, parse_int=_parse_int
 )
 
 
@@ -104,7 +104,7 @@ def load_file(data: bytes) -> Any:
         line = f"line {cause.lineno}: " if isinstance(cause, json.JSONDecodeError) else ""
         raise ValueError(f"{line}{error}") from error
     if text[end:].strip(_SPACE):
-        raise ValueError("something follows the document; is it more than one?")
+        raise ValueError("unexpected data after the JSON document")
     return value
 
 
@@ -114,11 +114,11 @@ def _decode(data: bytes) -> str:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         shown = encoding.removesuffix("-sig").upper()
-        raise ValueError(f"no {shown} text at byte {error.start}") from error
+        raise ValueError(f"invalid {shown} at byte {error.start}") from error
 
 
 def _read(document: str, decoder: json.JSONDecoder) -> tuple[Any, int]:
-    """Return the document at the beginning of a text, and where it ends."""
+    """Return the document at the beginning of a string, and its end offset."""
     if not document:
         raise ValueError("EOF")
     try:
@@ -147,37 +147,37 @@ def kind_of(value: Any) -> str:
 
 
 class Members:
-    """The members of one object."""
+    """Typed, case-insensitive access to the fields of a JSON object."""
 
     __slots__ = ("_folded", "_inside")
 
     def __init__(self, value: Any, where: str, kind: str, inside: str | None = None) -> None:
-        """Take an object; ``null`` has no members.
+        """Wrap a decoded object. ``null`` is treated as an empty object.
 
         Args:
             value: The decoded value.
-            where: Its path in Go's structs, for error messages; empty for the whole document.
-            kind: The name of Go's type.
-            inside: The path of its members; None: the same as ``where``.
+            where: The object's path in Go's structs, for error messages. Empty for the whole document.
+            kind: The name of the Go type.
+            inside: The path prefix for the object's fields. Defaults to ``where``.
 
         Raises:
-            ValueError: It is not an object.
+            ValueError: The value is not an object.
         """
         if value is None:
             value = {}
         if not isinstance(value, dict):
             field = f"Go struct field {where}" if where else "Go value"
             shown = f"json: cannot unmarshal {kind_of(value)} into {field} of type {kind}"
-            raise ValueError(shown)  # noqa: TRY004  # the client's mistake
+            raise ValueError(shown)  # noqa: TRY004  # invalid input, not a bug
         self._folded = {name.lower(): member for name, member in value.items()}
         self._inside = where if inside is None else inside
 
     def __contains__(self, name: str) -> bool:
-        """Whether there is such a member; it may be null."""
+        """Return whether the field is present, even if it is null."""
         return name.lower() in self._folded
 
     def get(self, name: str) -> Any:
-        """Return a member as it was decoded; None when it is missing."""
+        """Return a field's decoded value, or None if it is missing."""
         return self._folded.get(name.lower())
 
     def _mismatch(self, name: str, value: Any, kind: str) -> ValueError:
@@ -189,21 +189,21 @@ class Members:
         )
 
     def typed(self, name: str, wanted: type[T], kind: str) -> T | None:
-        """Return a member that must be of a type, which Go calls ``kind``; None when it is missing."""
+        """Return a field of type ``wanted``, or None if it is missing. Errors name the Go type ``kind``."""
         value = self.get(name)
         if value is not None and not isinstance(value, wanted):
             raise self._mismatch(name, value, kind)
         return value
 
     def text(self, name: str, default: str = "", kind: str = "string") -> str:
-        """Return a text; a lone surrogate becomes the replacement character."""
+        """Return a string field. Lone surrogates become the replacement character."""
         value = self.typed(name, str, kind)
         if value is None:
             return default
         return value if value.isascii() else _LONE_SURROGATE.sub("\ufffd", value)
 
     def texts(self, name: str, kind: str) -> tuple[str, ...]:
-        """Return an array of texts; empty when it is missing."""
+        """Return an array of strings, or an empty tuple if the field is missing."""
         items = self.typed(name, list, f"[]{kind}") or ()
         return tuple([self._item(name, item, kind) for item in items])
 
@@ -213,15 +213,15 @@ class Members:
         return Members({name: item}, self._inside, "").text(name, "", kind)
 
     def boolean(self, name: str) -> bool:
-        """Return a boolean; False when it is missing."""
+        """Return a boolean field, or False if it is missing."""
         return self.typed(name, bool, "bool") or False
 
     def uint(self, name: str) -> int:
-        """Return an unsigned 64-bit number; 0 when it is missing."""
+        """Return an unsigned 64-bit integer field, or 0 if it is missing."""
         return self._number(name, range(UINT64_MAX + 1), "uint64")
 
     def integer(self, name: str) -> int:
-        """Return a signed 64-bit number; 0 when it is missing."""
+        """Return a signed 64-bit integer field, or 0 if it is missing."""
         return self._number(name, range(-(2**63) + 1, 2**63), "int")
 
     def _number(self, name: str, wanted: range, kind: str) -> int:
@@ -233,7 +233,7 @@ class Members:
         return value
 
     def base64(self, name: str) -> bytes:
-        """Return decoded base64; empty when it is missing."""
+        """Decode a base64 field. Returns empty bytes if it is missing."""
         value = self.typed(name, str, "[]uint8") or ""
         encoded = value.replace("\n", "").replace("\r", "")
         try:

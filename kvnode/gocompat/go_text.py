@@ -1,6 +1,6 @@
-"""Numbers, durations and quoted text as Go reads and writes them.
+"""Parses and formats numbers, durations and quoted strings the way Go does.
 
-Consul's clients rely on what Go's standard library accepts and answers, so its grammar and error messages are
+Consul's clients rely on the behavior of Go's standard library, so its grammar and error messages are
 reproduced here.
 """
 
@@ -16,7 +16,7 @@ _UNITS_NS = {
     "ns": 1,
     "us": 10**3,
     "µs": 10**3,
-    "μs": 10**3,  # Go accepts the Greek letter beside the micro sign
+    "μs": 10**3,  # Go accepts the Greek letter as well as the micro sign
     "ms": 10**6,
     "s": 10**9,
     "m": 60 * 10**9,
@@ -27,11 +27,11 @@ _TERM = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
 
 TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-"""What ``strconv.ParseBool`` takes."""
+"""The strings that ``strconv.ParseBool`` accepts."""
 
 
 def quote(value: str) -> str:
-    """Quote as ``strconv.Quote`` does, near enough for an error text."""
+    """Quote a string like ``strconv.Quote``, closely enough for error messages."""
     shown = value.replace("\\", "\\\\").replace('"', '\\"')
     if not shown.isprintable():
         shown = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in shown)
@@ -42,11 +42,11 @@ def parse_uint(value: str) -> int:
     """Parse an unsigned 64-bit decimal number.
 
     Raises:
-        ValueError: With Go's text, ``strconv.ParseUint: parsing "abc": invalid syntax``.
+        ValueError: With Go's message, such as ``strconv.ParseUint: parsing "abc": invalid syntax``.
     """
     if not _DIGITS(value):
         raise ValueError(f"strconv.ParseUint: parsing {quote(value)}: invalid syntax")
-    # The length first: Python refuses to convert thousands of digits.
+    # Check the length first, because Python cannot convert thousands of digits.
     digits = value.lstrip("0") or "0"
     if len(digits) > 20 or int(digits) > UINT64_MAX:
         raise ValueError(f"strconv.ParseUint: parsing {quote(value)}: value out of range")
@@ -54,10 +54,10 @@ def parse_uint(value: str) -> int:
 
 
 def parse_duration_ns(value: str) -> int:
-    """Parse a duration such as ``1h30m`` or ``9.97s``; return nanoseconds.
+    """Parse a duration such as ``1h30m`` or ``9.97s`` to nanoseconds.
 
     Raises:
-        ValueError: With Go's text, ``time: invalid duration "foo"``.
+        ValueError: With Go's message, such as ``time: invalid duration "foo"``.
     """
     rest = value
     sign = 1
@@ -91,7 +91,7 @@ def parse_duration_ns(value: str) -> int:
 
 
 def format_duration(nanoseconds: int) -> str:
-    """Write a duration as ``Duration.String`` does: ``10s``, ``1m0s``, ``24h0m0s``, ``1.5ms``."""
+    """Format a duration like ``Duration.String``: ``10s``, ``1m0s``, ``24h0m0s``, ``1.5ms``."""
     sign, left = ("-", -nanoseconds) if nanoseconds < 0 else ("", nanoseconds)
     if left == 0:
         return "0s"

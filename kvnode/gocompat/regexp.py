@@ -16,7 +16,9 @@ from kvnode import limits
 _MEMORY_BYTES: Final = 1 << 20
 """The memory that RE2 may use for a stored pattern, which an older version may have accepted."""
 _LIMITED_MEMORY_BYTES: Final = 128 << 10
-"""The same for a new pattern. RE2 stops compiling at this size, which is somewhat above ``REGEX_PROGRAM``."""
+"""The memory limit for a new pattern. RE2 stops compiling at this size, somewhat above
+``REGEX_PROGRAM``.
+"""
 _TOO_LARGE: Final = "pattern too large"
 
 _GO_REASONS = {
@@ -29,7 +31,7 @@ _GO_REASONS = {
     "invalid named capture group": "invalid named capture",
     "trailing \\": "trailing backslash at end of expression",
 }
-"""RE2's reasons that Go words in another way."""
+"""Go's wording for RE2's error reasons, where the two differ."""
 
 
 class Pattern:

@@ -1,17 +1,17 @@
-"""Blocking queries: reads that wait until what they read has changed (RC-65).
+"""Blocking queries: reads that wait until their result has changed (RC-65).
 
-A query looks at the store inside a read's completion; when there is nothing new it is parked in the
-same call, so that no change can fall between. A parked query is a small object: no task, no thread, one
-timer.
+A query is evaluated inside the completion callback of a read. If nothing has changed, it is parked in
+the same call, so no change can be missed. A parked query is a small object with one timer, and has no
+task or thread.
 
-Thousands may wake at one change. They stand in a queue, and a turn of the loop answers those in front for a
-few milliseconds, so that heartbeats, probes and other requests go between (RC-69). Whoever is answered in
-one turn shares one read of the replica: leadership is confirmed again before every evaluation without a
-round for each, and an answer is as new as its own turn, however many changes came since the first one.
+One change can wake thousands of queries. They are queued, and each event-loop iteration evaluates them
+for a few milliseconds, so that heartbeats, probes and other requests run in between (RC-69). The
+queries of one iteration share one replica read. Leadership is thus confirmed before every evaluation
+without a round trip per query, and each response reflects the state of its own iteration.
 
-No change wakes a query on an isolated node (``replica.isolation``), so isolation itself does. A linearizable
-query then repeats its read, which fails unless a leader is back in time, as in Consul. A stale query returns
-the current state, with headers that show its age.
+No change wakes a query on an isolated node (``replica.isolation``), so isolation itself does. A
+linearizable query then repeats its read, which fails unless a leader is back in time, as in Consul. A
+stale query returns the current state, with headers that show its age.
 """
 
 from __future__ import annotations
@@ -35,13 +35,15 @@ from kvnode.scheduling.budget import Share
 from kvnode.scheduling.steps import drain
 
 _LATER_S = 0.00005
-"""What an answer costs after its turn, in the full shell's tasks: its turn is so much shorter."""
+"""The time that a response costs later, in the aiohttp server's tasks. It is charged to the current
+budget.
+"""
 JITTER = 16
-"""Waits are lengthened by up to this fraction, so that parked clients do not return together."""
+"""Each wait is extended by up to 1/JITTER of its length, so that clients do not all return together."""
 
 
 class Parked:
-    """One blocking query, from its first look to its answer."""
+    """The state of one blocking query, from its first evaluation to its response."""
 
     __slots__ = (
         "deadline",
@@ -56,7 +58,7 @@ class Parked:
     )
 
     def __init__(self, options: Options, watch: Watch, done: Done[ReadView], secret: str) -> None:
-        """Not parked yet."""
+        """Create a query that is not parked yet."""
         self.options = options
         self.watch = watch
         self.done = done
@@ -64,21 +66,24 @@ class Parked:
         self.watcher: Watcher | None = None
         self.deadline: Timer | None = None
         self.due = False
-        """It stands in the queue for its next look."""
+        """Whether it is queued for evaluation."""
         self.final = False
-        """The next look answers, news or not."""
+        """Whether the next evaluation responds even if nothing has changed."""
         self.settled = False
-        """Answered, or given up by its client."""
+        """Whether it has been completed, or cancelled by its client."""
 
     def settle(self) -> Done[ReadView]:
-        """Let go of ``done``, and return it: that knows this query, and a cycle would keep the answer."""
+        """Mark the query as completed, and return its callback.
+
+        The callback refers to this query, so keeping it would create a cycle that retains the response.
+        """
         self.settled = True
-        done, self.done = self.done, _nobody
+        done, self.done = self.done, _ignore
         return done
 
 
-def _nobody(_view: ReadView | None, _error: KvnodeError | None) -> None:
-    """A query is answered once."""
+def _ignore(_view: ReadView | None, _error: KvnodeError | None) -> None:
+    """Do nothing. This replaces the callback of a completed query."""
 
 
 class Blocking:
@@ -94,7 +99,9 @@ class Blocking:
         turn_s: float = budget_table.HTTP_S,
         revocations: Revocations | None = None,
     ) -> None:
-        """Nobody is waiting. Time and chance: the running loop's and the process's own, or as given."""
+        """``loop`` defaults to the running loop and ``rng`` to a new generator. The simulator passes
+        its own.
+        """
         self._replica = replica
         self._gate = gate
         self._lists = lists
@@ -102,7 +109,7 @@ class Blocking:
         self._rng = rng or random.Random()
         self._parked: dict[Parked, None] = {}
         self._due: dict[Consistency, deque[Parked]] = {}
-        """Who waits for a read that is under way, in order."""
+        """The queries that are waiting for a pending replica read, in order, by consistency mode."""
         self._share = Share(turn_s, self._loop)
         self._closing = False
         self._revocations = revocations
@@ -112,40 +119,40 @@ class Blocking:
     def start(
         self, options: Options, watch: Watch, done: Done[ReadView], secret: str = ""
     ) -> Parked:
-        """Look for news, and wait for it.
+        """Evaluate a query, and park it until there is a change.
 
         Args:
-            options: How to read, which index the client knows, and how long it waits.
-            watch: What it waits for.
-            done: Called once, when the store may be read, or with an error.
-            secret: The token of the request. The query stops waiting when the rights of that token change.
+            options: The consistency mode, the index that the client has seen, and the wait time.
+            watch: The change to wait for.
+            done: Called once, either when the store may be read or with an error.
+            secret: The request's token. The query stops waiting when that token's permissions change.
 
         Returns:
-            What to give to ``cancel`` when the client hangs up.
+            A handle to pass to ``cancel`` if the client disconnects.
         """
         parked = Parked(options, watch, done, secret)
         self._replica.read(options.consistency, partial(self._begin, parked))
         return parked
 
     def cancel(self, parked: Parked) -> None:
-        """The client is gone: forget its query. Idempotent."""
+        """Drop a query whose client has disconnected. Idempotent."""
         if not parked.settled:
             parked.settle()
             self._unpark(parked)
 
     def close(self) -> None:
-        """The server stops: everybody gets the current state."""
+        """Respond to all parked queries with the current state, because the server is stopping."""
         self._closing = True
         for parked in list(self._parked):
             self._expire(parked)
 
-    # -- looking ----------------------------------------------------------------------------------
+    # -- evaluation -------------------------------------------------------------------------------
 
     def _has_time(self) -> bool:
         return self._share.has_time(_LATER_S)
 
     def _begin(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
-        """Its own first read is done. Whoever stands in the queue comes before it."""
+        """Handle the completion of a query's first read. Queries that are already queued go first."""
         is_behind = parked.options.consistency in self._due
         if error is None and (is_behind or not self._has_time()):
             self._look_later(parked)
@@ -153,29 +160,34 @@ class Blocking:
             self._look(parked, view, error)
 
     def _look(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
-        """The store may be read: is there anything new?"""
+        """Evaluate a query after a read has completed: respond, or park it again."""
         parked.due = False
         if parked.settled:
             return
         try:
-            if not (error or parked.final or self._closing) and self._waits(parked):
+            if not (error or parked.final or self._closing) and self._park_if_unchanged(parked):
                 return
         except KvnodeError as problem:
             view, error = None, problem
         self._answer(parked, view, error)
 
-    def _waits(self, parked: Parked) -> bool:
-        """Park it unless there is news. Where that takes long to find out, it waits meanwhile."""
+    def _park_if_unchanged(self, parked: Parked) -> bool:
+        """Park the query and return True, unless its result has changed.
+
+        If checking that requires a scan, the query is parked while the scan runs.
+        """
         store = self._replica.store
         news = parked.watch.has_news(store, self._replica.watches.changed_since)
         if news and not isinstance(news, Listing):
             return False
         self._park(parked)
         if isinstance(news, Listing):
-            self._lists.build(news.store or store, news.wanted, partial(self._found_out, parked))
+            self._lists.build(news.store or store, news.wanted, partial(self._on_scan_done, parked))
         return True
 
-    def _found_out(self, parked: Parked, listed: Listed | None, _error: Exception | None) -> None:
+    def _on_scan_done(
+        self, parked: Parked, listed: Listed | None, _error: Exception | None
+    ) -> None:
         if not parked.settled and (listed is None or listed.index > parked.options.index):
             self._expire(parked)
 
@@ -184,7 +196,7 @@ class Blocking:
         parked.settle()(view, error)
 
     def _park(self, parked: Parked) -> None:
-        """Wait for a change, or for the time-out.
+        """Wait for a change or for the timeout.
 
         Raises:
             Overloaded: Too many queries are parked.
@@ -221,14 +233,14 @@ class Blocking:
     # -- waking -----------------------------------------------------------------------------------
 
     def _changed(self, parked: Parked, index: int) -> None:
-        """What it watches has changed; the watcher is spent."""
+        """Handle a change to the watched data. A watcher fires only once."""
         parked.watcher = None
         if parked.watch.patient or index > parked.options.index:
             parked.final = not parked.watch.patient
             self._look_later(parked)
             return
         try:
-            self._park(parked)  # the client is ahead of us: it waits on, until its time-out
+            self._park(parked)  # the client's index is ahead of this node, so keep waiting
         except Overloaded as error:
             self._answer(parked, None, error)
 
@@ -240,13 +252,15 @@ class Blocking:
             self._look_later(parked)
 
     def _expire(self, parked: Parked) -> None:
-        """Its time is over: answer with what there is."""
+        """Stop waiting, and respond with the current state."""
         self._unpark(parked)
         parked.final = True
         self._look_later(parked)
 
     def _look_later(self, parked: Parked) -> None:
-        """Stand in the queue. Whoever does before a read completes shares it."""
+        """Queue a query for evaluation. All queries that are queued before a read completes share that
+        read.
+        """
         if parked.due:
             return
         parked.due = True
@@ -264,7 +278,7 @@ class Blocking:
     def _woken(
         self, consistency: Consistency, view: ReadView | None, error: KvnodeError | None
     ) -> None:
-        """Look at those in front; the others get a read of their own, or the same error."""
+        """Evaluate queued queries for one time budget. The rest get a new read, or the same error."""
         due = self._due[consistency]
         try:
             if self._has_time():

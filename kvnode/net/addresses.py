@@ -1,4 +1,4 @@
-"""Parses and writes ``host:port``. Pure: nothing is looked up."""
+"""Parses and formats ``host:port`` addresses. Names are never resolved here."""
 
 from __future__ import annotations
 
@@ -8,14 +8,16 @@ from typing import NamedTuple
 
 PORT_MAX = 65535
 SERF_PORT = 8301
-"""Consul's gossip port, which its manifests give for joining."""
+"""Consul's gossip port, which appears in the join addresses of Consul manifests."""
 _URL = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*://")
-_NO_HOST = re.compile(r"[\s\[\]/\\\"'`<>{}|,;@?#$&*()=]")
-"""Characters that are in no name and no IP. Names may hold more than DNS allows, such as underscores."""
+_INVALID_HOST_CHAR = re.compile(r"[\s\[\]/\\\"'`<>{}|,;@?#$&*()=]")
+"""Characters that no host name or IP address contains. This allows more than DNS does, such as
+underscores.
+"""
 
 
 class Address(NamedTuple):
-    """A host, a name or an IP without brackets, and a port."""
+    """A host (a name, or an IP address without brackets) and a port."""
 
     host: str
     port: int
@@ -28,15 +30,15 @@ def parse_address(text: str, default_port: int | None = None) -> Address:
     """Parse ``host``, ``host:port``, ``[v6]``, ``[v6]:port`` or a bare IPv6 address.
 
     Args:
-        text: What was written; spaces around it are ignored.
-        default_port: Port where none is given; None means that one must be given.
+        text: The address. Surrounding whitespace is ignored.
+        default_port: The port to use if ``text`` has none. If None, a port is required.
 
     Raises:
-        ValueError: No host, no port, or a port outside ``[0, 65535]``. The message shows the text.
+        ValueError: The host or the port is missing or invalid. The message quotes ``text``.
     """
     stripped = text.strip()
     if _URL.match(stripped):
-        raise ValueError(f"not an address, host:port is expected and no URL: {text!r}")
+        raise ValueError(f"not an address, expected host:port instead of a URL: {text!r}")
     if stripped.startswith("["):
         host, bracket, rest = stripped[1:].partition("]")
         if not bracket or (rest and not rest.startswith(":")):
@@ -55,10 +57,10 @@ def parse_address(text: str, default_port: int | None = None) -> Address:
 
 
 def listen_hosts(text: str) -> list[str]:
-    """Return the hosts to listen on; as in Consul, a text may hold several.
+    """Return the hosts to listen on. As in Consul, the string may list several.
 
-    ``::`` includes IPv4, which Python's event loops would leave out.
-    ``*`` and an empty text mean every address.
+    ``::`` includes IPv4, which Python's event loops would omit. ``*`` and an empty string mean all
+    addresses.
     """
     hosts = [host.strip("[]") for host in re.split(r"[,\s]+", text) if host]
     if not hosts or "*" in hosts:
@@ -67,14 +69,17 @@ def listen_hosts(text: str) -> list[str]:
 
 
 def beside_serf(address: Address, peer_port: int, serf_port: int = 0) -> Address | None:
-    """Return the peer address of the node that Consul would join at ``address``.
+    """Translate a Consul join address, which has a gossip port, to the node's peer address.
 
-    Args: address: An address as an operator wrote it. peer_port: This node's peer port; 0: unknown.
-        serf_port: This node's setting of Consul's gossip port. Where it is set, the two ports of every node
-        are taken to be as far apart as here; 0 or less: only ``SERF_PORT`` is a gossip port.
+    Args:
+        address: A join address as the operator wrote it.
+        peer_port: This node's peer port, or 0 if it is unknown.
+        serf_port: This node's setting for Consul's gossip port. If it is positive, every node's two
+            ports are assumed to differ by the same amount as here. Otherwise only ``SERF_PORT`` is a
+            gossip port.
 
     Returns:
-        The address, or None where the port of ``address`` is not a gossip port.
+        The peer address, or None if the port of ``address`` is not a gossip port.
     """
     serf_port = max(0, serf_port)
     port = peer_port if address.port == (serf_port or SERF_PORT) else 0
@@ -86,7 +91,7 @@ def beside_serf(address: Address, peer_port: int, serf_port: int = 0) -> Address
 
 
 def is_ip(host: str) -> bool:
-    """Whether this is an IP address, IPv6 without brackets; a zone (``%eth0``) may follow."""
+    """Return whether ``host`` is an IP address. IPv6 has no brackets, and may have a zone (``%eth0``)."""
     try:
         ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
@@ -97,7 +102,7 @@ def is_ip(host: str) -> bool:
 def _is_host(host: str) -> bool:
     if ":" in host or re.fullmatch(r"\d+(\.\d+){3}", host):
         return is_ip(host)
-    return host.isprintable() and not _NO_HOST.search(host)
+    return host.isprintable() and not _INVALID_HOST_CHAR.search(host)
 
 
 def _port(port_text: str | None, default_port: int | None, text: str) -> int:
@@ -106,5 +111,5 @@ def _port(port_text: str | None, default_port: int | None, text: str) -> int:
             raise ValueError(f"not an address, the port is missing: {text!r}")
         return default_port
     if not (port_text.isascii() and port_text.isdigit()) or int(port_text) > PORT_MAX:
-        raise ValueError(f"not an address, the port is wrong: {text!r}")
+        raise ValueError(f"not an address, the port is invalid: {text!r}")
     return int(port_text)

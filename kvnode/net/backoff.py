@@ -1,4 +1,4 @@
-"""Pauses between attempts."""
+"""Exponential backoff for retries."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ _SYSTEM: Final = random.Random()
 
 
 class Backoff:
-    """Jittered, doubling waits: of ``[delay/2, delay)``, from ``min_s`` up to ``max_s`` seconds."""
+    """Exponential backoff with jitter.
+
+    The delay doubles from ``min_s`` up to ``max_s`` seconds, and each wait is random in ``[delay/2,
+    delay)``.
+    """
 
     __slots__ = ("_delay", "_max_s", "_min_s", "_rng")
 
@@ -20,11 +24,11 @@ class Backoff:
         self._delay = min_s
 
     def next(self) -> float:
-        """Seconds to wait before the next try."""
+        """Return the number of seconds to wait before the next attempt."""
         delay = self._delay
         self._delay = min(self._max_s, delay * 2)
         return delay * (0.5 + self._rng.random() / 2)
 
     def reset(self) -> None:
-        """The last try was a success that lasted."""
+        """Start again from ``min_s``. Call this after a lasting success."""
         self._delay = self._min_s

@@ -1,4 +1,4 @@
-"""What the kernel is to do for a connection, both between nodes and from clients."""
+"""TCP keepalive options for peer and client connections."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ import socket
 from typing import Final
 
 SILENCE_MAX_MS: Final = 8000
-"""For how long the other host may leave what was sent unacknowledged. The process there may take longer to
-answer."""
+"""How long sent data may remain unacknowledged by the remote host. The remote process may take longer
+than this to respond.
+"""
 
 
 def notice_lost_host(sock: socket.socket) -> None:
-    """Let the connection break soon after the other host is gone (Linux); send small messages at once."""
+    """Make a connection fail soon after the remote host disappears (Linux), and disable Nagle's
+    algorithm.
+    """
     options = [(socket.IPPROTO_TCP, "TCP_NODELAY", 1), (socket.SOL_SOCKET, "SO_KEEPALIVE", 1)]
     options += [
         (socket.IPPROTO_TCP, "TCP_KEEPIDLE", 5),
@@ -25,4 +28,4 @@ def notice_lost_host(sock: socket.socket) -> None:
             try:
                 sock.setsockopt(level, option, value)
             except OSError:
-                return  # it is closing already, and its owner will hear of that
+                return  # the socket is already closing, and its owner will be notified

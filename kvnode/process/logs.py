@@ -1,8 +1,10 @@
-"""Logging: the form of log lines and where they go, for structlog and the standard library's loggers.
+"""Configures the format and destination of log output, for structlog and the standard library's
+loggers.
 
-One line per event on stderr: a JSON object in a pod, coloured ``key=value`` on a terminal. An event is a
-past-tense constant (``leader_elected``) with its facts beside it (``node``, ``term``, ``index``). A copy
-may go to a file. Writing never fails and never stops the node: a full disk costs log lines, not data.
+Each event is one line on stderr: a JSON object in a pod, or colored ``key=value`` pairs on a terminal.
+An event has a constant name in the past tense (``leader_elected``) and fields (``node``, ``term``,
+``index``). The log can also be copied to a file. Write errors are ignored, so a full disk loses log
+lines but does not stop the node.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from typing import IO, Any, TextIO, cast
 import structlog
 
 _LEVELS = {
-    "trace": logging.DEBUG,  # Consul's finest; there is nothing finer than debug here
+    "trace": logging.DEBUG,  # Consul's most verbose level; kvnode has nothing below debug
     "debug": logging.DEBUG,
     "info": logging.INFO,
     "warn": logging.WARNING,
@@ -31,13 +33,13 @@ _FILE_NAME = "kvnode.log"
 _NUMBERS = {name.lower(): number for name, number in logging.getLevelNamesMapping().items()}
 _SHORT = {"warning": "WARN", "critical": "ERROR"}
 _IDENTITIES = ("peer", "leader", "member", "to")
-"""Facts that may be the id of a node."""
+"""The fields that may hold a node ID."""
 FOLLOWER_LINES_MAX = 1000
-"""Lines that wait for one follower."""
+"""The maximum number of lines that are buffered for one follower."""
 
 
 class _Tee:
-    """A text stream that writes to stderr and, if there is one, to a file; ignores failed writes."""
+    """A text stream that writes to stderr and an optional file, and ignores write errors."""
 
     def __init__(self) -> None:
         self.file: IO[str] | None = None
@@ -53,36 +55,36 @@ class _Tee:
         return len(text)
 
     def flush(self) -> None:
-        """Each ``write`` flushes."""
+        """Do nothing, because every ``write`` flushes."""
 
 
 class Follower:
-    """A client that follows the log. A slow one misses lines, and is told how many."""
+    """A client that streams the log. If it reads too slowly, lines are dropped and it gets their count."""
 
-    __slots__ = ("_lines", "_loop", "_news", "as_json", "level", "missed")
+    __slots__ = ("_has_lines", "_lines", "_loop", "as_json", "level", "missed")
 
     def __init__(self, level: int, *, as_json: bool) -> None:
-        """Follow from ``level`` on; to be made in the event loop that reads."""
+        """Follow events at ``level`` or above. Must be called on the event loop that reads the lines."""
         self.level = level
         self.as_json = as_json
         self.missed = 0
         self._lines: deque[bytes] = deque()
-        self._news = asyncio.Event()
+        self._has_lines = asyncio.Event()
         self._loop = asyncio.get_running_loop()
 
     def put(self, line: bytes) -> None:
-        """Add a line; called from any thread."""
+        """Buffer a line. Thread-safe."""
         if len(self._lines) >= FOLLOWER_LINES_MAX:
             self.missed += 1
         else:
             self._lines.append(line)
-        with suppress(RuntimeError):  # the loop is closed: nobody reads any more
-            self._loop.call_soon_threadsafe(self._news.set)
+        with suppress(RuntimeError):  # the loop is closed, so there is no reader
+            self._loop.call_soon_threadsafe(self._has_lines.set)
 
     async def take(self) -> bytes:
-        """Wait for lines; return all that came."""
-        await self._news.wait()
-        self._news.clear()
+        """Wait for lines, and return all buffered ones."""
+        await self._has_lines.wait()
+        self._has_lines.clear()
         lines: list[bytes] = []
         while self._lines:
             lines.append(self._lines.popleft())
@@ -93,20 +95,21 @@ class Follower:
 
 
 class Logs:
-    """Sets logging up. One per process, since loggers are global."""
+    """The logging configuration. There is one instance per process, because loggers are global."""
 
     def __init__(self, node: str, *, level: str, form: str, file: str) -> None:
-        """Set up both structlog and ``logging``.
+        """Configure both structlog and ``logging``.
 
         Args:
-            node: The node's name, added to every line.
+            node: The node's name, which is added to every line.
             level: ``trace``, ``debug``, ``info``, ``warn`` or ``error``.
-            form: ``json``, ``text``, or ``auto`` to decide by whether stderr is a terminal.
-            file: Path of a copy; empty: none. A folder means ``kvnode.log`` inside it.
+            form: ``json``, ``text``, or ``auto`` for text if stderr is a terminal and JSON otherwise.
+            file: The path of a file that gets a copy, or empty. A directory means ``kvnode.log`` inside
+                it.
         """
         self._node = node
         self.name_of: Callable[[str], str] = lambda _node_id: ""
-        """Finds the name of a node's id, empty if it is none; lines that have the id get the name, too."""
+        """Returns the name for a node ID, or "" if it is unknown. Lines with an ID also get the name."""
         self._tee = _Tee()
         self._path = _file_path(file) if file else None
         self.problem = self.reopen()
@@ -115,7 +118,7 @@ class Logs:
         last: Any = (
             structlog.dev.ConsoleRenderer(
                 colors=terminal and self._path is None,
-                # The default one shows local variables, and with them tokens and values.
+                # The default formatter prints local variables, which may include tokens and values.
                 exception_formatter=structlog.dev.plain_traceback,
             )
             if text
@@ -132,7 +135,7 @@ class Logs:
         if not text:
             shared.append(structlog.processors.format_exc_info)
         self._processors = [*shared, self._show_followers, last]
-        # aiohttp and asyncio speak through the standard library.
+        # aiohttp and asyncio log through the standard library.
         handler = logging.StreamHandler(self._tee)
         handler.addFilter(self._admit)
         handler.setFormatter(
@@ -145,12 +148,12 @@ class Logs:
         self.set_level(level)
 
     def set_level(self, level: str) -> None:
-        """Log from this level on, in existing loggers too."""
+        """Set the minimum level, including for existing loggers."""
         self._level = _LEVELS[level]
         self._configure()
 
     def _configure(self) -> None:
-        """Pass what the log or any follower wants; see ``_show_followers``."""
+        """Enable the lowest level that the log or any follower needs; see ``_show_followers``."""
         number = min([self._level, *(follower.level for follower in self._followers)])
         logging.root.setLevel(max(number, logging.INFO))
         structlog.configure(
@@ -162,7 +165,7 @@ class Logs:
         )
 
     def reopen(self) -> str:
-        """Open the log file, also again after a rotation; return what went wrong, or an empty text."""
+        """Open or reopen the log file, as after a rotation. Return an error message, or "" on success."""
         if self._path is None:
             return ""
         old, self._tee.file = self._tee.file, None
@@ -176,11 +179,11 @@ class Logs:
         return ""
 
     async def follow(self, level: str, as_json: bool) -> AsyncGenerator[bytes, None]:
-        """Yield new lines, one or several at a time, until closed.
+        """Yield new log lines, one or more at a time, until the generator is closed.
 
         Args:
-            level: From this level on, whatever the level of the log itself.
-            as_json: One JSON object per line, else text for people.
+            level: The minimum level, independent of the log's own level.
+            as_json: Whether each line is a JSON object instead of human-readable text.
         """
         follower = Follower(_LEVELS[level], as_json=as_json)
         self._followers.append(follower)
@@ -195,7 +198,7 @@ class Logs:
     def _show_followers(
         self, _logger: Any, method: str, event: MutableMapping[str, Any]
     ) -> MutableMapping[str, Any]:
-        """Pass an event to the followers; drop it then if the log itself does not want its level."""
+        """Pass an event to the followers, then drop it if it is below the log's own level."""
         if self._followers:
             number = _NUMBERS.get(str(event.get("level", method)), logging.INFO)
             self._show(number, event)
@@ -204,7 +207,9 @@ class Logs:
         return event
 
     def _admit(self, record: logging.LogRecord) -> bool:
-        """Do the same for records of the standard library."""
+        """Pass a standard library record to the followers, and return whether the log itself should get
+        it.
+        """
         if self._followers:
             level = record.levelname.lower()
             event = {"event": record.getMessage(), "logger": record.name, "level": level}
@@ -217,7 +222,7 @@ class Logs:
                 follower.put(_line(event, as_json=follower.as_json))
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the log file."""
         if self._tee.file is not None:
             self._tee.file.close()
             self._tee.file = None
@@ -226,14 +231,14 @@ class Logs:
         self, _logger: Any, _method: str, event: MutableMapping[str, Any]
     ) -> MutableMapping[str, Any]:
         event.setdefault("node", self._node)
-        for fact in _IDENTITIES:
-            if (node_id := event.get(fact)) and (name := self.name_of(str(node_id))):
-                event.setdefault(f"{fact}_name", name)
+        for field in _IDENTITIES:
+            if (node_id := event.get(field)) and (name := self.name_of(str(node_id))):
+                event.setdefault(f"{field}_name", name)
         return event
 
 
 def _file_path(given: str) -> Path:
-    """Return the log file; Consul's manifests often name only its folder."""
+    """Return the log file's path. Consul manifests often name only its directory."""
     path = Path(given)
     if given.endswith(os.sep) or path.is_dir():
         return path / _FILE_NAME
@@ -241,7 +246,7 @@ def _file_path(given: str) -> Path:
 
 
 def _line(event: MutableMapping[str, Any], *, as_json: bool) -> bytes:
-    """Write one event as a line, in the form of ``consul monitor``."""
+    """Format an event as one line, as ``consul monitor`` does."""
     shown = {name: value for name, value in event.items() if not name.startswith("_")}
     if as_json:
         return json.dumps(shown, default=str).encode() + b"\n"
@@ -249,6 +254,6 @@ def _line(event: MutableMapping[str, Any], *, as_json: bool) -> bytes:
     word = _SHORT.get(level, level.upper())
     stamp, name = shown.pop("timestamp", ""), shown.pop("event", "")
     shown.pop("node", None)
-    facts = " ".join(f"{key}={value!r:.200}" for key, value in shown.items())
-    colon = ": " if facts else ""
-    return f"{stamp} [{word}]".encode() + f" {name}{colon}{facts}\n".encode("utf-8", "replace")
+    fields = " ".join(f"{key}={value!r:.200}" for key, value in shown.items())
+    colon = ": " if fields else ""
+    return f"{stamp} [{word}]".encode() + f" {name}{colon}{fields}\n".encode("utf-8", "replace")

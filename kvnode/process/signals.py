@@ -1,9 +1,10 @@
-"""SIGTERM and SIGINT wait while a node is not yet there to take them.
+"""Blocks SIGTERM and SIGINT until a starting node can handle them.
 
-A node imports for half a second before its event loop takes signals, and once more when it starts over.
-Unblocked, a signal in that time would end the process half-way, or, for the first process of a container,
-be lost: the kernel sends such a one no signal that it does not handle (pid_namespaces(7)). What is blocked
-and what waits survive exec (execve(2)).
+A node spends half a second on imports before its event loop handles signals, and does so again when it
+re-executes itself. An unblocked signal during that time would kill the process in the middle of
+startup. If the process is PID 1 of a container, the signal would be lost instead, because the kernel
+delivers only handled signals to it (pid_namespaces(7)). The signal mask and pending signals survive
+exec (execve(2)).
 """
 
 from __future__ import annotations
@@ -17,18 +18,20 @@ STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 def hold() -> None:
-    """Let them wait, in this thread and in those that it starts."""
+    """Block the stop signals in this thread and in the threads that it starts."""
     signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
 
 
 def take() -> None:
-    """Let them come, first the one that waited. Call in the main thread, once something handles them."""
+    """Unblock the stop signals, delivering any pending one. Call this in the main thread once handlers
+    exist.
+    """
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
 
 @contextmanager
 def held() -> Iterator[None]:
-    """``hold``; in the end they are as they were before."""
+    """Block the stop signals, and restore the previous mask on exit."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
         yield

@@ -1,7 +1,8 @@
-"""Shares of each turn of the event loop, for work that comes in many pieces.
+"""Time budgets that limit how long each kind of work runs in one event-loop iteration.
 
-Each kind of work has its own share, so none can starve another. All shares count from the same moment, when
-the first of them was asked, so they do not add up: a kind that comes late has only a small part of its own.
+Each kind of work has its own budget, so none can starve another. All budgets of a loop count from the
+same moment, the first check of any of them in that iteration, so they overlap instead of adding up.
+Work that starts late in an iteration gets only a small part of its budget.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from weakref import WeakKeyDictionary
 
 from kvnode.scheduling.steps import Steps, drain
 
-_LEAST: Final = 1 / 6
-"""The part of its share that a kind has however late it comes."""
+_MIN_FRACTION: Final = 1 / 6
+"""The fraction of its budget that a kind of work gets no matter how late it starts."""
 
 
 class Loop(Protocol):
@@ -28,8 +29,8 @@ class Loop(Protocol):
         """Run a callback in the next iteration."""
 
 
-class _Turn:
-    """One turn of one loop."""
+class _Iteration:
+    """One iteration of an event loop."""
 
     __slots__ = ("began", "is_over")
 
@@ -41,55 +42,62 @@ class _Turn:
         self.is_over = True
 
 
-_TURNS: Final[WeakKeyDictionary[Loop, _Turn]] = WeakKeyDictionary()
-"""The newest of each loop: whatever runs there takes the same time away."""
+_ITERATIONS: Final[WeakKeyDictionary[Loop, _Iteration]] = WeakKeyDictionary()
+"""The most recent iteration of each loop, shared by all budgets of that loop."""
 
 
 class Share:
-    """Bounds what one kind of work does in one turn of the loop.
+    """A time budget for one kind of work, renewed in every event-loop iteration.
 
-    Understanding a transaction takes a millisecond or more, and so may a list. When dozens arrive at the same
-    moment, others are answered in between.
+    For example, parsing a transaction or building a list can take a millisecond or more. When dozens
+    arrive together, the budget lets other requests run between them.
     """
 
-    __slots__ = ("_asked", "_at_least", "_loop", "_turn", "_turn_s", "_until")
+    __slots__ = ("_at_least", "_budget_s", "_checks", "_iteration", "_loop", "_until")
 
-    def __init__(self, turn_s: float, loop: Loop | None = None, *, at_least: int = 1) -> None:
-        """Let new work begin for ``turn_s`` seconds of each turn, and ``at_least`` pieces however late.
+    def __init__(self, budget_s: float, loop: Loop | None = None, *, at_least: int = 1) -> None:
+        """Allow new work to start during the first ``budget_s`` seconds of each iteration.
 
-        Without ``loop`` it is the running one.
+        ``at_least`` items may start in every iteration, however late it is. ``loop`` defaults to the
+        running loop.
         """
-        self._turn_s, self._loop, self._at_least = turn_s, loop, at_least
-        self._turn = _Turn(0.0)
-        self._turn.end()
-        self._asked = 0
+        self._budget_s, self._loop, self._at_least = budget_s, loop, at_least
+        self._iteration = _Iteration(0.0)
+        self._iteration.end()
+        self._checks = 0
         self._until = 0.0
-        """The turn in which it was asked last, how often, and when its time there is used up."""
+        """The loop time at which the budget for the current iteration runs out."""
 
     def left_s(self) -> float:
-        """Return the time that is left in this turn; it may be less than none."""
+        """Return the seconds left in this iteration. The result is negative if the budget is overdrawn."""
         loop = self._loop or asyncio.get_running_loop()
         now = loop.time()
-        if self._turn.is_over:
-            turn = _TURNS.get(loop)
-            if turn is None or turn.is_over:
-                turn = _TURNS[loop] = _Turn(now)
-                loop.call_soon(turn.end)
-            self._turn, self._asked = turn, 0
-            self._until = max(turn.began + self._turn_s, now + self._turn_s * _LEAST)
+        if self._iteration.is_over:
+            iteration = _ITERATIONS.get(loop)
+            if iteration is None or iteration.is_over:
+                iteration = _ITERATIONS[loop] = _Iteration(now)
+                loop.call_soon(iteration.end)
+            self._iteration, self._checks = iteration, 0
+            self._until = max(
+                iteration.began + self._budget_s, now + self._budget_s * _MIN_FRACTION
+            )
         return self._until - now
 
     def has_time(self, later_s: float = 0.0) -> bool:
-        """Whether one more may begin in this turn. ``later_s``: what it will cost after this turn, which is
-        so much shorter.
+        """Return whether one more item may start in this iteration.
+
+        ``later_s`` is the time that the item will cost in a later iteration. It is deducted from this
+        one.
         """
         left_s = self.left_s()
         self._until -= later_s
-        self._asked += 1
-        return self._asked <= self._at_least or left_s > 0
+        self._checks += 1
+        return self._checks <= self._at_least or left_s > 0
 
     async def wait(self) -> None:
-        """Return at once while there is time left, else in a later turn, in order."""
+        """Wait for an iteration that has time left, which may be the current one. Waiters resume in
+        order.
+        """
         while not self.has_time():  # noqa: ASYNC110
             await asyncio.sleep(0)
 
@@ -101,25 +109,25 @@ def deadline(seconds: float, clock: Callable[[], float]) -> Callable[[], bool]:
 
 
 class Backlog:
-    """Work of one kind that yields between its steps. However much waits, a turn does one share of it."""
+    """A FIFO queue of generators that share one time budget, however many of them are waiting."""
 
     __slots__ = ("_is_due", "_loop", "_share", "_waiting")
 
-    def __init__(self, turn_s: float, loop: Loop | None = None) -> None:
-        """See ``Share``; with 0 a turn takes one step."""
+    def __init__(self, budget_s: float, loop: Loop | None = None) -> None:
+        """Run queued work for ``budget_s`` seconds per iteration. With 0, each iteration runs one step."""
         self._loop = loop
-        self._share = Share(turn_s, loop)
+        self._share = Share(budget_s, loop)
         self._waiting: deque[Steps[None]] = deque()
         self._is_due = False
 
     def begin(self, work: Steps[None]) -> None:
-        """Take the first step now, so that short work passes; the others come behind what waits already."""
-        if _goes_on(work):
+        """Run the first step now, so that short work never waits, and queue the remaining steps."""
+        if _advance(work):
             self._waiting.append(work)
             if not self._is_due:
-                self._go_on()
+                self._run_slice()
 
-    def _go_on(self) -> None:
+    def _run_slice(self) -> None:
         waiting = self._waiting
         self._is_due = True
         try:
@@ -128,14 +136,14 @@ class Backlog:
         finally:
             self._is_due = bool(waiting)
             if waiting:
-                (self._loop or asyncio.get_running_loop()).call_soon(self._go_on)
+                (self._loop or asyncio.get_running_loop()).call_soon(self._run_slice)
 
     def _step(self, work: Steps[None]) -> None:
-        if _goes_on(work):
+        if _advance(work):
             self._waiting.appendleft(work)
 
 
-def _goes_on(work: Steps[None]) -> bool:
+def _advance(work: Steps[None]) -> bool:
     for _ in work:
         return True
     return False

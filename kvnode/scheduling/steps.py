@@ -1,7 +1,7 @@
-"""Work that can be done a little at a time.
+"""Work that is split into short steps, and the functions that run it.
 
-A command whose work grows with the data is a generator: it yields after each row or so, and whoever runs it
-may let others have their turn there. What it does is the same wherever it pauses.
+An operation whose cost grows with the data is written as a generator that yields after about every row.
+The caller may pause at any yield to let other work run. The result does not depend on where it pauses.
 """
 
 from __future__ import annotations
@@ -13,15 +13,19 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T")
 
 Job = Callable[[], None]
-"""Something that waits for the disk: any thread may do it, and the step after it comes when it is done."""
+"""Blocking disk I/O that a generator hands to its caller. Any thread may run it, and the generator must
+not be resumed until it has finished.
+"""
 
 Steps = Generator[Any, None, T]
-"""Yields None after each step of some microseconds, or a ``Job``, and returns the outcome."""
+"""A generator that yields None after each step of a few microseconds, or a ``Job``, and returns its
+result.
+"""
 
 STEPS: Final = 4
-"""Between two looks at the clock."""
+"""The default number of steps between two checks of the time budget."""
 FREED: Final = 50
-"""Rows that are freed in one step."""
+"""The number of rows that ``free`` releases per step."""
 UNLIMITED: Final = 1 << 30
 """A step limit that is never reached: only the time budget ends the slice."""
 
@@ -68,7 +72,7 @@ def drain(
 
 
 def finish(steps: Steps[T]) -> T:
-    """Do all that is left in one go."""
+    """Run all remaining steps and jobs without pausing, and return the result."""
     while True:
         try:
             job = next(steps)
@@ -80,7 +84,7 @@ def finish(steps: Steps[T]) -> T:
 
 
 def free(rows: dict[Any, Any] | list[Any] | set[Any]) -> Steps[None]:
-    """Empty a collection that nobody needs any more: to drop a large one would be one long step, some 80 ns a
+    """Empty a collection in steps. Dropping a large one all at once would stall the loop for 80 ns per
     row.
     """
     drop: Callable[[], object] = rows.popitem if isinstance(rows, dict) else rows.pop

@@ -1,7 +1,7 @@
-"""Decodes and trims text as people save and type it, and parses durations. Pure.
+"""Decodes text files, trims values and parses durations as users write them.
 
-Editors on Windows add a byte-order mark or write UTF-16, and files of variables and manifests leave quotes
-and line ends around a value. None of that is part of the value.
+Windows editors add a byte-order mark or write UTF-16. Environment files and manifests leave quotes and
+line endings around a value. None of these are part of the value.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 from kvnode.gocompat.go_text import parse_duration_ns
 
 BYTE_ORDER_MARK: Final = "\ufeff"
-_MARKS: Final = (  # UTF-32's little-endian one begins with UTF-16's
+_MARKS: Final = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -22,21 +22,21 @@ _MARKS: Final = (  # UTF-32's little-endian one begins with UTF-16's
 )
 _QUOTES: Final = ("'", '"')
 _UNITS: Final = ((r"sec(ond)?s?", "s"), (r"min(ute)?s?", "m"), (r"h(ou)?rs?", "h"))
-"""Common spellings of units of time, and Go's."""
+"""Common spellings of time units, and the Go unit for each."""
 _DURATION_CHARACTERS_MAX: Final = 64
 
 
 def decode_text(content: bytes) -> str:
-    """Decode a file that is UTF-8, or UTF-16 or UTF-32 as Windows saves them; the mark is taken off.
+    """Decode a UTF-8, UTF-16 or UTF-32 file, and remove any byte-order mark.
 
     Raises:
-        ValueError: It is something else. The message names the line and shows no content.
+        ValueError: The encoding is invalid. The message names the line but does not quote the content.
     """
     try:
         return content.decode(_encoding(content))
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
-    # Not chained: the decoder's error holds the content, which may be a secret.
+    # Not chained, because the decoder's exception holds the content, which may be a secret.
     raise ValueError(f"line {line} is neither UTF-8 nor UTF-16; save the file as UTF-8")
 
 
@@ -44,18 +44,18 @@ def _encoding(content: bytes) -> str:
     for mark, encoding in _MARKS:
         if content.startswith(mark):
             return encoding
-    # Without a mark: text begins with an ASCII character, which in UTF-16 has a zero byte beside it.
+    # There is no mark. Assume that the first character is ASCII, which includes a zero byte in UTF-16.
     if content[:1] == b"\0":
         return "utf-16-be"
     return "utf-16-le" if content[1:2] == b"\0" else "utf-8"
 
 
 def trim(value: str) -> str:
-    """Remove what surrounds a value: spaces, line ends, a byte-order mark, one pair of quotes."""
+    """Strip whitespace, a byte-order mark and one pair of quotes from around a value."""
     value = _trimmed(value)
     if len(value) > 1 and value[0] in _QUOTES and value[-1] == value[0]:
         inner = value[1:-1]
-        if value[0] not in inner:  # else these are several quoted values
+        if value[0] not in inner:  # otherwise it is a list of quoted values
             return _trimmed(inner)
     return value
 
@@ -65,10 +65,10 @@ def _trimmed(value: str) -> str:
 
 
 def parse_duration_s(text: str) -> float:
-    """Parse a duration with its unit, such as ``1m30s``, ``1 h``, ``500ms``, ``5 min``, ``7d``.
+    """Parse a duration such as ``1m30s``, ``1 h``, ``500ms``, ``5 min`` or ``7d`` to seconds.
 
     Raises:
-        ValueError: It is not a duration.
+        ValueError: The text is not a duration with a unit.
     """
     plain = "".join(text.lower().split())
     if len(plain) > _DURATION_CHARACTERS_MAX:

@@ -1,4 +1,4 @@
-"""Changes of the rules that have much to read, and let others run meanwhile."""
+"""ACL changes that read many rows do not stall the event loop."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def log_in(replica: FakeReplica, method: str, accessor: str) -> None:
 
 
 def fill(replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:
-    """Make the methods ``gone`` and ``kept``, with a rule and many tokens each."""
+    """Create the auth methods ``gone`` and ``kept``, each with a binding rule and many tokens."""
     for method in ("gone", "kept"):
         write(
             replica, put(AuthMethod(method, "jwt")), put(BindingRule(method, method, "node", "n"))
         )
         for number in range(ROWS):
             log_in(replica, method, f"{method}-{number}")
-    monkeypatch.setattr(acl_crud, "_ROWS_A_TURN", 50)
+    monkeypatch.setattr(acl_crud, "_ROWS_PER_SLICE", 50)
     counted = Counted()
     counted.watch(memory.MemoryEngine, monkeypatch)
     return counted
@@ -73,7 +73,7 @@ async def delete(replica: Any, seen: Any = None) -> None:
     assert (await acl_crud.AclRows(replica).change_in_turns(request, plan)).status == 200
 
 
-async def test_the_tokens_of_a_method_are_found_in_turns_and_go_in_one_entry(
+async def test_tokens_of_a_method_are_scanned_in_slices_and_removed_in_one_entry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     replica = FakeReplica()
@@ -84,7 +84,9 @@ async def test_the_tokens_of_a_method_are_found_in_turns_and_go_in_one_entry(
     assert_one_is_left(replica)
 
 
-async def test_so_it_is_for_a_client(ruled: Ruled, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deleting_a_method_over_http_is_sliced(
+    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+) -> None:
     counted = fill(ruled.node.replica, monkeypatch)
     answer = await measure(counted, partial(ruled.ask, "DELETE", "/v1/acl/auth-method/gone"))
     assert (answer.status, answer.json) == (200, True)
@@ -92,7 +94,7 @@ async def test_so_it_is_for_a_client(ruled: Ruled, monkeypatch: pytest.MonkeyPat
     assert_one_is_left(ruled.node.replica)
 
 
-async def test_logins_that_come_between_neither_stay_nor_prevent_it(
+async def test_concurrent_logins_neither_survive_nor_prevent_the_deletion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     replica = FakeReplica()
@@ -100,21 +102,22 @@ async def test_logins_that_come_between_neither_stay_nor_prevent_it(
     deleting = asyncio.ensure_future(delete(replica))
     for turn in range(1000):
         if not replica.commands:
-            log_in(replica, "gone", f"early-{turn}")  # before those that were looked at
+            # sorts before the tokens that were already scanned
+            log_in(replica, "gone", f"early-{turn}")
         await asyncio.sleep(0)
     assert deleting.done()
     await deleting
     assert_one_is_left(replica)
 
 
-async def test_whoever_loses_the_right_meanwhile_changes_nothing(
+async def test_losing_the_permission_during_the_scan_changes_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     replica = FakeReplica()
     counted = fill(replica, monkeypatch)
     seen = [replica.store]
     deleting = asyncio.ensure_future(delete(replica, lambda: seen[-1]))
-    while not counted.now:  # noqa: ASYNC110  # until it has begun
+    while not counted.now:  # noqa: ASYNC110  # until the scan has started
         await asyncio.sleep(0)
     seen.append(SeenStore(replica.store, Authorizer((), default_allow=False), "nobody"))
     write(replica)
@@ -124,7 +127,7 @@ async def test_whoever_loses_the_right_meanwhile_changes_nothing(
 
 
 def note_readers(monkeypatch: pytest.MonkeyPatch) -> list[threading.Thread]:
-    """Return a list that gets the thread of each reading of rules."""
+    """Return a list that records the thread of every parse of policy rules."""
     readers = []
 
     def noting(text: str, hook: Any) -> Any:
@@ -136,13 +139,13 @@ def note_readers(monkeypatch: pytest.MonkeyPatch) -> list[threading.Thread]:
 
 
 def long_rules(last: str) -> str:
-    """Return rules that were never read, with the level ``last`` at their end."""
+    """Return rules that are not in any cache, whose last rule has the access level ``last``."""
     name, levels = uuid.uuid4(), [*["read"] * 999, last]
     return "".join([f'key "{name}/{at}" {{ policy = "{one}" }}\n' for at, one in enumerate(levels)])
 
 
 @pytest.mark.parametrize("last", ["read", "misspelt"])
-async def test_rules_that_are_written_are_read_once_and_not_by_the_loop(
+async def test_written_rules_are_parsed_once_and_off_the_event_loop(
     monkeypatch: pytest.MonkeyPatch, last: str
 ) -> None:
     replica: Any = FakeReplica()
@@ -167,7 +170,9 @@ async def test_rules_that_are_written_are_read_once_and_not_by_the_loop(
     assert threading.current_thread() not in readers
 
 
-async def test_so_are_those_of_a_client(ruled: Ruled, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rules_written_over_http_are_parsed_once_and_off_the_event_loop(
+    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+) -> None:
     readers = note_readers(monkeypatch)
     await ruled.make("policy", Name="p", Rules=long_rules("read"))
     assert len(readers) == 1

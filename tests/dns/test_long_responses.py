@@ -1,4 +1,4 @@
-"""An answer over TCP may hold thousands of records."""
+"""DNS responses over TCP, which may hold thousands of records."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.http.test_sliced_reads import Counted, measure
 QUESTION = bytes(DNSRecord.question("web.service.consul").pack())
 
 
-def test_few_calls_are_made_for_an_address_that_fits() -> None:
+def test_choosing_a_record_takes_fewer_than_three_calls() -> None:
     items = [Item(wire.Record(b"", wire.A, 0, number.to_bytes(4))) for number in range(5000)]
     question, limits = wire.read_question(QUESTION), Limits.of(DnsSettings())
     calls = 0
@@ -38,7 +38,7 @@ def test_few_calls_are_made_for_an_address_that_fits() -> None:
 
 
 @pytest.mark.parametrize("allow_stale", [True, False])
-async def test_clients_over_tcp_share_a_turn(
+async def test_tcp_clients_share_one_time_budget(
     monkeypatch: pytest.MonkeyPatch, allow_stale: bool
 ) -> None:
     monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_TCP_S", 0.0)

@@ -1,4 +1,4 @@
-"""Real nodes: DNS goes on answering without their leader, and a port that is taken stops nobody."""
+"""DNS on real nodes: it keeps working without a leader, and a port that is in use does not stop a node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def look_up(port: int, name: str) -> list[str]:
 
 
 def answers(port: int, name: str) -> list[str] | None:
-    """As ``look_up``; None while nobody listens there."""
+    """Like ``look_up``, but return None while the port is closed."""
     try:
         return look_up(port, name)
     except ConnectionRefusedError:
@@ -39,9 +39,7 @@ def answers(port: int, name: str) -> list[str] | None:
 
 @contextmanager
 def forwarder(port: int, to: int) -> Iterator[None]:
-    """The distribution's DNS server, which hands on what is below ``consul``, as docs/reference/dns.md
-    says.
-    """
+    """Run the distribution's DNS server as a forwarder for ``consul``, as in docs/reference/dns.md."""
     program = shutil.which("dnsmasq", path="/usr/sbin:/usr/bin:/sbin:/bin")
     if program is None:
         pytest.skip("dnsmasq is not installed")
@@ -63,7 +61,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.05)
 
 
-async def test_services_by_dns_while_nodes_and_checks_fail(tmp_path: Path) -> None:
+async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> None:
     port, watched = free_ports(2)
     service = {
         "Name": "web", "Address": "10.1.1.1", "Port": 80,
@@ -72,7 +70,7 @@ async def test_services_by_dns_while_nodes_and_checks_fail(tmp_path: Path) -> No
     flags = [f"--dns-port={port}"]
     async with processes.cluster(tmp_path, flags=flags) as cluster:
         await cluster.ready()
-        # The first one to start has the port, the others do without.
+        # The first node to start gets the port, and the others run without DNS.
         await until(lambda: all('"dns_' in node.log.read_text() for node in cluster.nodes))
         logs = [node.log.read_text() for node in cluster.nodes]
         assert sum("dns_served" in log for log in logs) == 1
@@ -87,7 +85,7 @@ async def test_services_by_dns_while_nodes_and_checks_fail(tmp_path: Path) -> No
         others = [node for node in cluster.nodes if node is not server]
         for node in others:
             node.kill()
-        assert look_up(port, "web.service.consul") == ["10.1.1.1"], "there is no majority now"
+        assert look_up(port, "web.service.consul") == ["10.1.1.1"], "DNS must work without a quorum"
         for node in others:
             node.start()
         await cluster.ready()
@@ -95,8 +93,10 @@ async def test_services_by_dns_while_nodes_and_checks_fail(tmp_path: Path) -> No
         await until(lambda: look_up(port, "web.service.consul") == [])
 
 
-async def test_an_agent_beside_programs_goes_on_without_any_server(tmp_path: Path) -> None:
-    """As Consul's ``server: false``: it registers, checks and finds services for the programs of its host."""
+async def test_client_agent_keeps_serving_dns_without_any_server(tmp_path: Path) -> None:
+    """Like Consul's ``server: false``, it registers, checks and resolves services for local
+    applications.
+    """
     port, watched, http, peer = free_ports(4)
     service = {
         "Name": "web", "Address": "10.1.1.1", "Port": 80,
@@ -131,7 +131,7 @@ async def test_an_agent_beside_programs_goes_on_without_any_server(tmp_path: Pat
             server.start()
         await cluster.ready()
         agent.kill()
-        agent.wipe()  # a directory that does not outlive its pod
+        agent.wipe()  # simulates an ephemeral volume
         agent.start()
         await cluster.ready()
         await until(lambda: look_up(port, "web.service.consul") == ["10.1.1.1"])

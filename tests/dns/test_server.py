@@ -1,5 +1,6 @@
-"""The DNS port: sockets, other servers, access rules and bounds. What is answered is compared with Consul's
-in ``tests/conformance/test_dns_against_consul.py``.
+"""The DNS server: sockets, recursors, ACLs and limits.
+
+``tests/conformance/test_dns_against_consul.py`` compares the content of responses with Consul's.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ def register(replica: FakeReplica, index: int, service: Service, status: str = "
     replica.store.apply_batch([(index, Register(service.node, node, service, (check,)))])
 
 
-async def test_several_questions_on_one_connection() -> None:
+async def test_several_queries_on_one_connection() -> None:
     async with running() as server:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         for name in ("kvnode-0.node.consul", "consul.service.consul"):
@@ -86,7 +87,7 @@ async def test_several_questions_on_one_connection() -> None:
         writer.close()
 
 
-async def test_many_questions_on_one_connection_leave_time_for_others() -> None:
+async def test_pipelined_queries_let_other_tasks_run() -> None:
     count, turns = 200, 0
 
     async def take_turns() -> None:
@@ -118,8 +119,8 @@ async def test_too_many_connections_are_closed() -> None:
         second.close()
 
 
-async def test_a_long_answer_holds_as_many_instances_as_fit() -> None:
-    """Names behind the first 16 KiB cannot be pointed to, and are written out."""
+async def test_long_response_holds_as_many_instances_as_fit() -> None:
+    """Compression pointers cannot reach names after the first 16 KiB, so those are written in full."""
     replica = FakeReplica()
     service = Service("", "web", "web", port=80)
     replica.store.apply_batch(
@@ -139,7 +140,7 @@ async def test_a_long_answer_holds_as_many_instances_as_fit() -> None:
     assert answers == additional > 700
 
 
-async def test_a_large_service_is_read_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_service_is_read_in_several_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_CATALOG_S", 0.0)
     replica = FakeReplica()
     for number in range(100):
@@ -152,10 +153,10 @@ async def test_a_large_service_is_read_in_several_turns(monkeypatch: pytest.Monk
             assert not isinstance(answer, bytes)
             assert answer is not None
             assert DNSRecord.parse(await answer).rr
-        assert isinstance(server.answer(message, is_tcp=False), bytes), "it is known now"
+        assert isinstance(server.answer(message, is_tcp=False), bytes), "the result is cached now"
 
 
-async def test_what_took_long_is_used_until_it_is_known_anew() -> None:
+async def test_expensive_result_is_served_while_it_is_refreshed() -> None:
     now = 0.0
 
     def begin(value: str) -> Callable[[], Steps[str]]:
@@ -176,14 +177,14 @@ async def test_what_took_long_is_used_until_it_is_known_anew() -> None:
         now += later_s
         assert catalog.find("q", 2, begin("two")) == found
         await asyncio.sleep(0)
-        while catalog._under_way:  # noqa: ASYNC110 - it has no event for those who need not wait
+        while catalog._pending:  # noqa: ASYNC110 - a background refresh has no event
             await asyncio.sleep(0)
     now += 3
     with pytest.raises(Unfinished):
         catalog.find("q", 3, begin("three"))
 
 
-async def test_what_was_found_is_forgotten_when_other_rules_hold() -> None:
+async def test_acl_change_clears_the_cache() -> None:
     seen, blind = FakeReplica(), FakeReplica()
     register(seen, 10, Service("n1", "web", "web", port=80))
     register(blind, 10, Service("n1", "other", "other", port=80))
@@ -194,7 +195,7 @@ async def test_what_was_found_is_forgotten_when_other_rules_hold() -> None:
         assert not (await look_up(server, "web.service.consul")).rr
 
 
-async def test_a_name_that_all_instances_share_is_looked_for_once(
+async def test_alias_shared_by_all_instances_is_resolved_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     replica, asked = FakeReplica(), []
@@ -216,7 +217,7 @@ async def test_a_name_that_all_instances_share_is_looked_for_once(
     assert asked == ["web", "web"]
 
 
-async def test_an_instance_whose_check_fails_is_gone_at_once() -> None:
+async def test_instance_with_failing_check_disappears_immediately() -> None:
     replica = FakeReplica()
     web = Service("n1", "web", "web", port=80)
     async with running(replica) as server:
@@ -225,14 +226,14 @@ async def test_an_instance_whose_check_fails_is_gone_at_once() -> None:
             assert len((await look_up(server, "web.service.consul")).rr) == found
 
 
-async def test_other_names_are_asked_for_elsewhere() -> None:
+async def test_external_names_are_forwarded() -> None:
     replica = FakeReplica()
     register(replica, 10, Service("n1", "out", "out", address="host.example", port=1))
     with OtherServer() as other:
         other.zone["host.example", "A"] = [A("10.9.9.9")]
         async with running(replica, dns_recursors=(other.address,)) as server:
             assert str((await look_up(server, "host.example")).a.rdata) == "10.9.9.9"
-            for _ in range(10):  # never the address before the alias that leads to it
+            for _ in range(10):  # the CNAME must always precede its address
                 found = await look_up(server, "out.service.consul")
                 assert [str(row.rdata) for row in found.rr] == ["host.example.", "10.9.9.9"]
             assert (await look_up(server, "none.example")).header.rcode == RCODE.NXDOMAIN
@@ -240,7 +241,7 @@ async def test_other_names_are_asked_for_elsewhere() -> None:
             assert (await look_up(server, "host.example")).header.rcode == RCODE.SERVFAIL
 
 
-async def test_questions_that_wait_for_others_are_bounded() -> None:
+async def test_pending_queries_are_limited() -> None:
     with OtherServer() as other:
         other.silent = True
         settings = {"dns_recursors": (other.address,), "dns_recursor_timeout_s": 0.3}
@@ -250,7 +251,7 @@ async def test_questions_that_wait_for_others_are_bounded() -> None:
             assert codes == [RCODE.SERVFAIL, RCODE.REFUSED]
 
 
-async def test_access_rules_hide_names() -> None:
+async def test_acls_hide_names() -> None:
     replica = FakeReplica()
     for policy, code in (("allow", RCODE.NOERROR), ("deny", RCODE.NXDOMAIN)):
         settings = HttpSettings(acl_enabled=True, acl_default_policy=policy)
@@ -259,7 +260,7 @@ async def test_access_rules_hide_names() -> None:
             assert (await look_up(server, "kvnode-0.node.consul")).header.rcode == code
 
 
-async def test_an_address_below_a_name_that_cannot_be_written_as_text() -> None:
+async def test_addr_query_with_a_name_that_cannot_be_encoded() -> None:
     name = b"\x080a000001\x04addr\x3f" + b"\x01" * 63 + b"\x06consul\0"
     replica = FakeReplica()
     server = DnsServer(replica, DnsSettings(), lambda: replica.store)
@@ -269,7 +270,7 @@ async def test_an_address_below_a_name_that_cannot_be_written_as_text() -> None:
     assert str(DNSRecord.parse(answer).a.rdata) == "10.0.0.1"
 
 
-async def test_an_unknown_default_token_is_a_failure() -> None:
+async def test_unknown_default_token_gives_servfail() -> None:
     def refuse() -> Store:
         raise PermissionDenied("ACL not found")
 
@@ -278,7 +279,7 @@ async def test_an_unknown_default_token_is_a_failure() -> None:
         assert answer.header.rcode == RCODE.SERVFAIL
 
 
-async def test_without_stale_answers_a_leader_is_needed() -> None:
+async def test_leader_is_required_if_stale_reads_are_disabled() -> None:
     class Lonely(FakeReplica):
         def read(self, consistency: Consistency, done: Any) -> None:
             asyncio.get_running_loop().call_soon(done, None, NoLeader("none", took_effect="no"))
@@ -289,7 +290,7 @@ async def test_without_stale_answers_a_leader_is_needed() -> None:
         assert (await look_up(server, "kvnode-0.node.consul")).header.rcode == RCODE.NOERROR
 
 
-async def test_metadata_is_left_out_where_it_does_not_fit() -> None:
+async def test_metadata_is_omitted_if_it_does_not_fit() -> None:
     replica = FakeReplica()
     meta = tuple([(f"key-{number}", "x" * 40) for number in range(10)])
     node = Node("", "n1", "10.1.1.1", meta=meta)
@@ -301,7 +302,7 @@ async def test_metadata_is_left_out_where_it_does_not_fit() -> None:
         assert (found.header.tc, found.rr) == (1, [])
 
 
-async def test_dig_understands_it() -> None:
+async def test_dig_can_parse_the_response() -> None:
     dig = shutil.which("dig")
     if dig is None:
         pytest.skip("no dig here")
@@ -316,14 +317,14 @@ async def test_dig_understands_it() -> None:
 
 
 def define(replica: FakeReplica, index: int, **service: Any) -> None:
-    """Write the prepared query q.1."""
+    """Store the prepared query q.1."""
     service = {"Service": "web", **service}
     body = {"Name": "Q.1", "Service": service, "DNS": {"TTL": f"{index}s"}}
     query = read_query(json.dumps(body).encode())._replace(query_id="id")
     replica.store.apply_batch([(index, AclWrite(index, tuple(rows_with(query))))])
 
 
-async def test_prepared_queries_name_the_node_that_comes_first() -> None:
+async def test_prepared_query_puts_the_near_node_first() -> None:
     replica = FakeReplica()
     for number in range(30):
         register(replica, 10 + number, Service(f"n{number}", "web", "web", port=number))
@@ -337,7 +338,7 @@ async def test_prepared_queries_name_the_node_that_comes_first() -> None:
         assert len({answer.rr[0].rdata.port for answer in found}) > 1
 
 
-async def test_prepared_queries_say_how_long_their_answers_hold() -> None:
+async def test_prepared_query_sets_the_ttl() -> None:
     replica = FakeReplica()
     register(replica, 10, Service("n1", "web", "web", tags=("new",), port=80), "warning")
     write = partial(define, replica)
@@ -360,7 +361,7 @@ async def answered(server: DnsServer, name: str, kind: str = "A") -> DNSRecord:
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-async def test_only_the_names_of_chosen_instances_are_followed(
+async def test_only_aliases_of_chosen_instances_are_resolved(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replica, asked = FakeReplica(), []
@@ -380,7 +381,7 @@ async def test_only_the_names_of_chosen_instances_are_followed(
     assert len(asked) <= 8
 
 
-async def test_no_turn_fetches_all_instances(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_iteration_reads_all_instances(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_CATALOG_S", 0.0)
     replica, counted = FakeReplica(), Counted()
     for number in range(ROWS):
@@ -392,7 +393,9 @@ async def test_no_turn_fetches_all_instances(monkeypatch: pytest.MonkeyPatch) ->
     assert counted.most <= ROWS_MAX < counted.all
 
 
-async def test_the_questions_of_a_turn_share_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queries_of_one_iteration_share_its_time_budget(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     now, begun, ends = 0.0, 0, []
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
 

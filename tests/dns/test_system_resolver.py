@@ -1,4 +1,4 @@
-"""The C library finds services by name: ``getaddrinfo``, in a network of its own where DNS has port 53."""
+"""``getaddrinfo`` resolves services. Runs in a network namespace, so that DNS can use port 53."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ADDRESSES = ["10.0.0.1", "10.0.0.2", "fd00::3"]
 
 
 async def answer() -> None:
-    """Print what the C library finds."""
+    """Print the addresses that the C library resolves."""
     replica = FakeReplica()
     for index, address in enumerate(ADDRESSES, 10):
         node = f"n{index}"

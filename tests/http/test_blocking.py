@@ -1,4 +1,4 @@
-"""Parked queries cost little, and stop when their client is gone (RC-65, RC-67)."""
+"""Blocking queries are cheap, and are dropped when their client disconnects (RC-65, RC-67)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def fake() -> FakeReplica:
 
 @pytest.fixture(params=[True, False], ids=["fast", "aiohttp"])
 async def server(request: pytest.FixtureRequest, fake: FakeReplica) -> AsyncIterator[HttpServer]:
-    # Turns without an end: how many watchers share one does not depend on the machine.
+    # An unlimited budget, so that the number of watchers per iteration does not depend on the machine.
     settings = HttpSettings(node_name="n", fast_path=request.param, list_turn_s=1e9)
     made = HttpServer(HttpContext(replica=fake, settings=settings))
     await made.start("127.0.0.1", 0)
@@ -79,7 +79,7 @@ async def close(streams) -> None:
 async def test_a_hundred_watchers_share_one_read_when_they_wake(server, fake):
     index = await put(fake, b"a", b"1")
     streams = await park(server, index, 100)
-    assert server.gate.requests == 0, "a parked query takes no place among the requests"
+    assert server.gate.requests == 0, "a parked query does not count as a request"
     fake.reads.clear()
     await put(fake, b"a", b"2")
     for reader, _ in streams:
@@ -92,7 +92,7 @@ async def test_a_hundred_watchers_share_one_read_when_they_wake(server, fake):
 
 @pytest.mark.usefixtures("hurried")
 @pytest.mark.parametrize("how", ["close", "half-close"])
-async def test_a_client_that_hangs_up_leaves_nothing_behind(server, fake, how):
+async def test_disconnected_client_leaves_nothing_behind(server, fake, how):
     index = await put(fake, b"a", b"1")
     streams = await park(server, index, 3)
     for _, writer in streams:
@@ -106,7 +106,7 @@ async def test_a_client_that_hangs_up_leaves_nothing_behind(server, fake, how):
     await close(streams)
 
 
-async def test_closing_the_server_answers_everybody(server, fake):
+async def test_closing_the_server_responds_to_parked_queries(server, fake):
     index = await put(fake, b"a", b"1")
     ((reader, writer),) = await park(server, index)
     closing = asyncio.create_task(server.close())
@@ -115,8 +115,8 @@ async def test_closing_the_server_answers_everybody(server, fake):
     writer.close()
 
 
-async def test_too_many_watchers_are_refused_with_a_reason(server, fake):
-    """RC-67; 500 and Retry-After, so that Consul's clients try again."""
+async def test_too_many_watchers_are_rejected(server, fake):
+    """RC-67. The response is 500 with Retry-After, so that Consul's clients retry."""
     fake.watches = Watches(1, 0)
     fake.store.listeners[KeyChange] = fake.watches.changed
     index = await put(fake, b"a", b"1")
@@ -142,7 +142,7 @@ async def test_a_failing_read_after_the_wake_is_an_error(server, fake):
     writer.close()
 
 
-async def test_watchers_of_one_list_share_what_was_made_once(server, fake, monkeypatch):
+async def test_watchers_of_one_list_share_one_response(server, fake, monkeypatch):
     index = await put(fake, b"a/1", b"1")
     views = []
     real = Store.view
@@ -156,12 +156,12 @@ async def test_watchers_of_one_list_share_what_was_made_once(server, fake, monke
     await put(fake, b"a/1", b"3")
     wire = Wire("127.0.0.1", server.port)
     answer = await wire("GET", "/v1/kv/a/?recurse")
-    assert answer.json[0]["Value"] == "Mw==", "another state has another answer"
+    assert answer.json[0]["Value"] == "Mw==", "a write invalidates the cache"
     await wire.close()
     await close(streams)
 
 
-async def test_watchers_of_one_service_share_what_was_made_once(server, fake, monkeypatch):
+async def test_watchers_of_one_service_share_one_response(server, fake, monkeypatch):
     made = []
     real = Store.view
     monkeypatch.setattr(Store, "view", lambda store: made.append(1) or real(store))
@@ -172,20 +172,20 @@ async def test_watchers_of_one_service_share_what_was_made_once(server, fake, mo
     assert len(made) == 1
     others = ["?pretty", "?filter=Service.Port==1", "?filter=Service.Port==8300", "?tag=x"]
     bodies = [(await wire("GET", path + other)).body for other in others]
-    assert len(made) == 5, "other questions"
+    assert len(made) == 5, "different queries are built separately"
     assert bodies[1] == bodies[3] == b"[]"
     assert bodies[2] == first.body
     await put(fake, b"a", b"1")
     await wire("GET", path)
-    assert len(made) == 5, "the same services"
+    assert len(made) == 5, "the services have not changed"
     await register(fake, "web")
     await wire("GET", path)
-    assert len(made) == 6, "another state"
+    assert len(made) == 6, "a catalog change invalidates the cache"
     await wire.close()
 
 
-async def test_a_turn_answers_a_few_and_the_first_come_first(fake):
-    """RC-69. No time at all for a turn: one watcher in each."""
+async def test_woken_queries_are_served_in_order_across_iterations(fake):
+    """RC-69. With a budget of 0, one watcher is served per iteration."""
     loop = asyncio.get_running_loop()
     gate = Gate(connections_max=1, requests_max=99, bytes_max=1)
     blocking = Blocking(fake, gate, Lists(HttpSettings(node_name="n")), turn_s=0.0)
@@ -219,12 +219,12 @@ async def test_a_turn_answers_a_few_and_the_first_come_first(fake):
     count()
     newer = await put(fake, b"a", b"1")
     for number in range(10, 20):
-        ask(number, index)  # they find news at their first look, and stand behind those who waited
+        ask(number, index)  # these need not wait, but still queue behind the woken ones
     await until(lambda: len(answered) == 20)
     assert [number for number, _, _ in answered] == list(range(20))
     assert len({at for _, at, _ in answered}) == 20
     assert answered[0][2] == newer
-    assert answered[-1][2] > newer, "an answer is as new as its own turn"
+    assert answered[-1][2] > newer, "each response reflects its own iteration"
 
 
 async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(server, fake):

@@ -1,4 +1,4 @@
-"""No read takes a turn of the loop for itself, however many rows it has to look at."""
+"""No read stalls the event loop, however many rows it has to scan."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.store import memory
 
 ROWS = 400
 ROWS_MAX = 250
-"""Rows that a turn may read: a few steps, and what they read ahead."""
+"""The number of rows that one iteration may read: a few steps, plus their read-ahead."""
 ROOT = "9e7b7a0c-5e1d-4b0a-9a53-4f1f0a3f8f11"
 
 PATHS = (
@@ -67,7 +67,7 @@ def uuid(number: int) -> str:
 
 
 def commands() -> Iterator[Command]:
-    """Yield what fills each table."""
+    """Yield the commands that fill each table."""
     for number in range(ROWS):
         name, id_ = f"n{number:03d}", uuid(number)
         check = Check(name, "c", "c", "passing", service_id="web", service_name="web")
@@ -84,7 +84,7 @@ def commands() -> Iterator[Command]:
 
 
 class Counted:
-    """Counts the rows that are read in each turn of the loop."""
+    """Counts the rows that are read in each event-loop iteration."""
 
     def __init__(self) -> None:
         self.begin()
@@ -109,7 +109,7 @@ class Counted:
 
 
 async def measure(counted: Counted, read: Callable[[], Awaitable[Any]]) -> Any:
-    """Do something, and count what each turn reads meanwhile."""
+    """Run ``read``, and count the rows that each iteration reads meanwhile."""
     counted.begin()
     task = asyncio.ensure_future(read())
     while not task.done():
@@ -119,7 +119,7 @@ async def measure(counted: Counted, read: Callable[[], Awaitable[Any]]) -> Any:
 
 
 @pytest.mark.slow
-async def test_no_turn_reads_more_than_some_rows(
+async def test_rows_read_per_iteration_are_limited(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await start(
@@ -130,7 +130,7 @@ async def test_no_turn_reads_more_than_some_rows(
     )
     store = node.replica.store
     store.apply_batch(list(enumerate(commands(), store.applied_index + 1)))
-    while node.replica.timers._walked is not None:  # noqa: ASYNC110  # no event tells it
+    while node.replica.timers._walked is not None:  # noqa: ASYNC110  # there is no event
         await asyncio.sleep(0.01)  # the leader's clock reads all sessions first, 200 at a time
     counted = Counted()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
@@ -141,7 +141,7 @@ async def test_no_turn_reads_more_than_some_rows(
         assert answer.status == 200, path
         assert json.loads(answer.body) is not None, path
         assert counted.most <= ROWS_MAX, path
-    # Whoever may see nothing looks at as many rows.
+    # A token without permissions scans just as many rows.
     for path in ("/v1/catalog/nodes", "/v1/health/service/web", "/v1/session/list"):
         answer = await measure(counted, lambda: node.wire("GET", path))  # noqa: B023
         assert json.loads(answer.body) == [], path
@@ -150,7 +150,7 @@ async def test_no_turn_reads_more_than_some_rows(
 
 @pytest.fixture
 async def tree(start: Start, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Counted]:
-    """A node with a tree whose changes it does not remember, as after a start, and a newer key."""
+    """A node with a tree whose recent changes are unknown, as after a restart, and one newer key."""
     monkeypatch.setattr(Watches, "changed_since", lambda *_: None)
     node = await start(list_turn_s=0.0)
     store = node.replica.store
@@ -165,8 +165,8 @@ async def tree(start: Start, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Coun
     return node, counted
 
 
-async def test_a_watcher_with_an_old_index_is_told_news_and_only_news(tree) -> None:
-    """Whether a tree has changed since shows only when all of it is read."""
+async def test_watcher_with_an_old_index_returns_only_if_the_tree_changed(tree) -> None:
+    """Only a scan of the whole tree shows whether it has changed since that index."""
     node, counted = tree
     index = node.replica.store.get(b"tree/%03d" % (ROWS - 1)).modify_index
     path = "/v1/kv/tree/?keys&wait=30s&index="
@@ -190,7 +190,7 @@ async def test_a_watcher_with_an_old_index_is_told_news_and_only_news(tree) -> N
     ("verbs", "status", "results"),
     [(["get-tree"], 200, ROWS), (["delete-tree", "misspelt"], 409, 0)],
 )
-async def test_a_transaction_that_is_not_proposed_walks_its_trees_in_turns(
+async def test_unproposed_transaction_scans_trees_in_slices(
     tree, verbs: list[str], status: int, results: int
 ) -> None:
     node, counted = tree
@@ -203,10 +203,10 @@ async def test_a_transaction_that_is_not_proposed_walks_its_trees_in_turns(
 @pytest.mark.parametrize(
     ("worst", "status"), [("passing", 200), ("warning", 429), ("critical", 503)]
 )
-async def test_the_health_of_many_instances_is_found_in_turns(
+async def test_health_of_many_instances_is_computed_in_slices(
     tree, worst: str, status: int
 ) -> None:
-    """It is what is told of each alone, and the worst of them, which stands in the middle."""
+    """The result equals the individual results, and has the worst status, which is in the middle."""
     node, counted = tree
     store, path = node.replica.store, "/v1/agent/health/service/"
     ids = [f"s{number:03d}" for number in range(ROWS)]
@@ -227,10 +227,10 @@ async def test_the_health_of_many_instances_is_found_in_turns(
 
 @pytest.mark.parametrize("query", ["", "?pretty"])
 @pytest.mark.parametrize("verb", ["delete", "check-not-exists"])
-async def test_the_results_of_a_tree_are_told_in_turns(
+async def test_tree_results_are_encoded_in_slices(
     tree, monkeypatch: pytest.MonkeyPatch, verb: str, query: str
 ) -> None:
-    """Whether the transaction writes or not."""
+    """This holds for both read-only and writing transactions."""
     node, _ = tree
     counted, add = Counted(), Body.add
 
@@ -251,7 +251,7 @@ async def test_the_results_of_a_tree_are_told_in_turns(
     assert answer.body == (prettify(answer.body) if query else dump_json(answer.json))
 
 
-async def test_a_long_outcome_has_the_head_of_a_short_one(tree) -> None:
+async def test_long_and_short_transaction_responses_have_the_same_headers(tree) -> None:
     node, _ = tree
     heads = []
     for prefix in ("tree/00", "tree/"):
@@ -262,8 +262,10 @@ async def test_a_long_outcome_has_the_head_of_a_short_one(tree) -> None:
     assert heads[0] == heads[1]
 
 
-async def test_transactions_of_short_operations_are_understood_in_turns(start: Start) -> None:
-    """What they cost depends on their number, and 64 need few bytes."""
+async def test_transactions_with_many_short_operations_are_parsed_in_separate_iterations(
+    start: Start,
+) -> None:
+    """The cost of parsing depends on the number of operations, and 64 of them fit in few bytes."""
     node = await start(list_turn_s=0.0)
     body = json.dumps([{"KV": {"Verb": "set", "Key": "k"}}] * 64).encode()
     request = b"PUT /v1/txn HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
@@ -276,7 +278,7 @@ async def test_transactions_of_short_operations_are_understood_in_turns(start: S
             assert len(commands) - before <= 1
 
 
-async def test_a_node_is_found_by_its_id_in_turns(tree) -> None:
+async def test_node_is_found_by_id_in_slices(tree) -> None:
     node, counted = tree
     store = node.replica.store
     nodes = [Node(uuid(number), f"n{number}", "10.0.0.1") for number in range(ROWS)]

@@ -1,3 +1,5 @@
+"""Parsing of ``host:port`` addresses and of listen addresses."""
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,7 +18,7 @@ from kvnode.net.addresses import Address, listen_hosts, parse_address
         ("fd00::1", Address("fd00::1", 8300)),
     ],
 )
-def test_every_spelling(text, address):
+def test_valid_addresses_are_parsed(text, address):
     assert parse_address(text, 8300) == address
 
 
@@ -24,19 +26,19 @@ def test_every_spelling(text, address):
     "text",
     ["", ":1", "h:", "h:x", "h:-1", "h:65536", "h:١", "[::1", "[::1]9", "a b:1", "[]:1"],  # noqa: RUF001
 )
-def test_what_is_no_address(text):
+def test_invalid_addresses_are_rejected(text):
     with pytest.raises(ValueError, match="not an address"):
         parse_address(text, 8300)
 
 
-def test_a_port_may_be_demanded():
+def test_port_is_required_without_a_default():
     with pytest.raises(ValueError, match="port is missing"):
         parse_address("h")
 
 
 @given(st.text(max_size=30))
 def test_any_text_is_an_address_or_a_value_error(text):
-    """And what was parsed is printed so that it parses again."""
+    """A parsed address also survives a round trip through ``str``."""
     try:
         address = parse_address(text, 8300)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The log can be followed, at a level of its own and without harm to the log itself."""
+"""Log output, and clients that follow the log at their own level without affecting it."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ def written(tmp_path: Path) -> list[str]:
 async def begin(
     stack: AsyncGenerator[bytes, None],
 ) -> asyncio.Task[bytes]:
-    """Ask for the next lines, and be a follower when this returns."""
+    """Start waiting for the next lines. The follower is registered when this returns."""
     task: asyncio.Task[bytes] = asyncio.create_task(anext(stack))  # type: ignore[arg-type]
     await asyncio.sleep(0)
     return task
 
 
-async def test_a_follower_has_a_level_of_its_own(logs: Logs, tmp_path: Path) -> None:
+async def test_follower_has_its_own_level(logs: Logs, tmp_path: Path) -> None:
     async with aclosing(logs.follow("debug", as_json=False)) as lines:
         task = await begin(lines)
         _LOG.debug("looked", term=3)
@@ -57,15 +57,15 @@ async def test_a_follower_has_a_level_of_its_own(logs: Logs, tmp_path: Path) -> 
 
 
 def test_a_line_is_written_in_one_piece(logs: Logs, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The nodes of ``kvnode dev`` share a terminal: a line's end must not come behind another's line."""
+    """The nodes of ``kvnode dev`` share a terminal, so their lines must not interleave."""
     pieces: list[str] = []
     monkeypatch.setattr("sys.stderr", SimpleNamespace(write=pieces.append, flush=lambda: None))
     _LOG.warning("stumbled")
     assert [piece[-1:] for piece in pieces] == ["\n"]
 
 
-async def test_a_peer_has_its_name_beside_its_id(logs: Logs) -> None:
-    """Operators know pods, not ids."""
+async def test_peer_name_is_logged_with_its_id(logs: Logs) -> None:
+    """Operators know pod names, not node IDs."""
     logs.name_of = {"6f1c": "kvnode-2"}.get  # type: ignore[assignment]
     async with aclosing(logs.follow("info", as_json=True)) as lines:
         task = await begin(lines)
@@ -99,7 +99,7 @@ async def test_a_traceback_shows_no_variables(logs: Logs, tmp_path: Path, form: 
     assert secret not in text
 
 
-async def test_other_libraries_are_heard_too(logs: Logs, tmp_path: Path) -> None:
+async def test_standard_library_loggers_reach_followers(logs: Logs, tmp_path: Path) -> None:
     async with aclosing(logs.follow("info", as_json=False)) as lines:
         task = await begin(lines)
         logging.getLogger("elsewhere").info("said %s", "something")
@@ -107,7 +107,7 @@ async def test_other_libraries_are_heard_too(logs: Logs, tmp_path: Path) -> None
     assert written(tmp_path) == []
 
 
-async def test_who_reads_slowly_is_told_what_was_missed(logs: Logs) -> None:
+async def test_slow_follower_gets_the_number_of_dropped_lines(logs: Logs) -> None:
     async with aclosing(logs.follow("info", as_json=False)) as lines:
         task = await begin(lines)
         for number in range(FOLLOWER_LINES_MAX + 5):

@@ -1,4 +1,4 @@
-"""Long work shares the turns of the loop with everybody else."""
+"""Time budgets and the work queue."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from tests.loops import Loop
 
 
 async def begin(count: int, turn_s: float) -> list[tuple[int, int]]:
-    """Let ``count`` requests come together; return them as they began, each with its turn."""
+    """Start ``count`` requests together. Return (request, iteration) pairs in the order in which they
+    ran.
+    """
     share = Share(turn_s)
     turn = 0
     began: list[tuple[int, int]] = []
@@ -29,19 +31,19 @@ async def begin(count: int, turn_s: float) -> list[tuple[int, int]]:
     return began
 
 
-async def test_one_begins_in_each_turn_however_long_it_takes() -> None:
-    """In the order in which they came; else the last ones would wait for ever."""
+async def test_one_waiter_starts_per_iteration_with_a_budget_of_zero() -> None:
+    """Waiters start in arrival order; otherwise some could starve."""
     began = await begin(20, 0.0)
     assert [number for number, _ in began] == list(range(20))
     assert len({turn for _, turn in began}) == 20
 
 
-async def test_many_begin_in_one_turn_while_there_is_time() -> None:
+async def test_many_waiters_start_in_one_iteration_while_there_is_time() -> None:
     """Short work is not slowed down."""
     assert len({turn for _, turn in await begin(20, 60.0)}) == 1
 
 
-def test_some_begin_however_late_it_is_and_learn_what_is_left() -> None:
+def test_minimum_number_of_items_starts_even_if_the_budget_is_overdrawn() -> None:
     loop = Loop()
     share = Share(3.0, loop, at_least=3)
     for _turn in range(2):
@@ -54,14 +56,14 @@ def test_some_begin_however_late_it_is_and_learn_what_is_left() -> None:
 
 
 def use_up(share: Share, loop: Loop) -> float:
-    """Work for as long as a share allows; return for how long."""
+    """Work until the budget is used up, and return the elapsed time."""
     began = loop.now
     while share.has_time():
         loop.now += 0.25
     return loop.now - began
 
 
-def test_the_shares_of_one_loop_do_not_add_up_and_none_goes_without() -> None:
+def test_budgets_of_one_loop_overlap_and_none_is_starved() -> None:
     loop, other = Loop(), Loop()
     shares = [Share(turn_s, loop) for turn_s in (3.0, 4.0, 3.0, 3.0)]
     for _turn in range(2):
@@ -70,7 +72,7 @@ def test_the_shares_of_one_loop_do_not_add_up_and_none_goes_without() -> None:
     assert use_up(Share(3.0, other), other) == 3.0
 
 
-def test_a_backlog_does_one_share_in_a_turn_and_keeps_its_order() -> None:
+def test_work_queue_uses_one_budget_per_iteration_in_order() -> None:
     loop, done = Loop(), []
 
     def work(name: str):
@@ -88,7 +90,7 @@ def test_a_backlog_does_one_share_in_a_turn_and_keeps_its_order() -> None:
     assert not loop.due
 
 
-def test_short_work_passes_and_work_that_fails_takes_no_other_with_it() -> None:
+def test_short_work_skips_the_queue_and_failing_work_does_not_block_it() -> None:
     loop, done = Loop(), []
 
     def work(slices: int, divisor: int):

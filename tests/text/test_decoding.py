@@ -1,4 +1,4 @@
-"""What editors, shells and Windows put around a text."""
+"""Decoding and trimming of text from editors, shells and Windows."""
 
 import pytest
 
@@ -10,17 +10,17 @@ TEXT = 'a = "ü"\r\n'
 @pytest.mark.parametrize(
     "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 )
-def test_every_encoding_that_says_what_it_is(encoding):
+def test_detectable_encodings_are_decoded(encoding):
     assert decode_text(TEXT.encode(encoding)) == TEXT
 
 
-def test_marks_of_the_other_byte_order():
+def test_big_endian_byte_order_marks():
     assert decode_text(b"\xfe\xff" + TEXT.encode("utf-16-be")) == TEXT
     assert decode_text(b"\0\0\xfe\xff" + TEXT.encode("utf-32-be")) == TEXT
     assert decode_text(b"") == ""
 
 
-def test_a_code_page_is_refused_by_its_line():
+def test_legacy_code_page_is_rejected_with_the_line_number():
     with pytest.raises(ValueError, match="line 2 is neither UTF-8 nor UTF-16") as caught:
         decode_text("a\nü".encode("latin-1"))
     assert caught.value.__context__ is None, "a decoder's error holds the content"
@@ -33,5 +33,5 @@ def test_a_code_page_is_refused_by_its_line():
         ('""', ""), ('"', '"'), ('"a" "b"', '"a" "b"'), ("\"a'", "\"a'"), ("it's", "it's"),
     ],
 )  # fmt: skip
-def test_what_surrounds_a_value_is_taken_off(typed, meant):
+def test_whitespace_and_quotes_are_trimmed(typed, meant):
     assert trim(typed) == meant

@@ -1,4 +1,4 @@
-"""JSON documents that grow item by item: whoever writes a long one can let others run between two of them."""
+"""Builds JSON documents item by item, so that other work can run while a long one is written."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from kvnode.store.view import View
 
 
 class Layout(NamedTuple):
-    """What stands around the items."""
+    """The bytes that surround and separate the items of a document."""
 
     opening: bytes = b"["
     comma: bytes = b","
     closing: bytes = b"]"
     empty: bytes = b"[]"
-    """The document without items."""
+    """The whole document if there are no items."""
     pretty: bool = False
     named: bool = False
-    """Items are the members of an object."""
+    """Whether the items are the fields of an object instead of the elements of an array."""
 
 
 _ENCODED_AT_ONCE: Final = 8
-"""To begin to encode takes as long as a small item."""
+"""Items are encoded in groups of this size, because starting the encoder costs as much as a small item."""
 ARRAY: Final = Layout()
 PRETTY_ARRAY: Final = Layout(b"[\n    ", b",\n    ", b"\n]\n", b"[]\n", pretty=True)
 
 
 class Body:
-    """A document under way.
+    """A response body that is being built.
 
     Attributes:
-        layout: What stands around its items.
-        size: Bytes of the items so far, before they are indented.
-        next_after: Of a page of keys, see ``paging``.
-        summary: What the items amount to, where the head of the answer tells that.
+        layout: The bytes around the items.
+        size: The total size of the items so far, without indentation.
+        next_after: For a page of keys, the cursor of the next page; see ``kvnode.store.paging``.
+        summary: A result over all items that affects the response's status or headers.
         stride: The number of steps between two checks of the time budget.
     """
 
@@ -59,7 +59,7 @@ class Body:
     )
 
     def __init__(self, bytes_max: int, layout: Layout, advice: str) -> None:
-        """Begin one; ``advice`` is for whoever wants more than ``bytes_max``."""
+        """Start an empty body. ``advice`` is added to the error message if it exceeds ``bytes_max``."""
         self.layout = layout
         self.size = 0
         self.next_after: bytes | None = None
@@ -70,17 +70,18 @@ class Body:
         self._count = 0
         self._new: list[bytes] = []
         self._text = BytesIO()
-        """Grows as the document does: joining all of it at the end would be one long step."""
+        """The output so far. Joining all items at the end would be one long step."""
 
     def has_room(self, item: bytes) -> bool:
-        """Whether another item fits; the first one always does."""
+        """Return whether another item fits. The first item always does."""
         return not self.size or self.size + len(item) + 1 <= self._bytes_max
 
     def add(self, item: bytes) -> None:
-        """Add an item, or some with commas between: compact JSON, or with ``named`` names, colons and such.
+        """Add one or more comma-separated items of compact JSON. With ``named``, each is
+        ``"name":value``.
 
         Raises:
-            BadRequest: The document becomes too long.
+            BadRequest: The body exceeds its size limit.
         """
         self.size += len(item) + 1
         if self.size > self._bytes_max:
@@ -94,7 +95,7 @@ class Body:
         self._new.append(item)
 
     def gather(self) -> None:
-        """Put the newest items in their place."""
+        """Append the pending items to the output."""
         if self._new:
             layout = self.layout
             self._text.write(layout.comma if self._count else layout.opening)
@@ -103,24 +104,26 @@ class Body:
             self._new.clear()
 
     def finish(self) -> tuple[bytes, int]:
-        """Return the document, and how many times something was added."""
+        """Return the complete document and the number of ``add`` calls."""
         self.gather()
         self._text.write(self.layout.closing if self._count else self.layout.empty)
         return self._text.getvalue(), self._count
 
 
 class Items(NamedTuple):
-    """The long part of a document."""
+    """The part of a document that may be long."""
 
     each: Iterable[Any]
-    """What JSON can hold, or ready JSON as bytes; None: there is nothing to show, and others may run."""
+    """The items, as JSON-serializable values or encoded bytes. None is a step without an item."""
     named: bool = False
-    """They are pairs, and become the members of an object."""
+    """Whether the items are (name, value) pairs that become the fields of an object."""
     around: Callable[[Any], Any] | None = None
-    """Puts the array or the object, which may be empty, where it belongs in the document: at its end."""
+    """Wraps the array or object, which may be empty, in the full document. It must be the last value
+    there.
+    """
 
     def kept(self, wanted: Callable[[Any], bool]) -> Items:
-        """Leave out what a filter does not want."""
+        """Return only the items that pass a filter."""
         value = itemgetter(1) if self.named else lambda item: item
         return self._replace(
             each=(item if item is None or wanted(value(item)) else None for item in self.each)
@@ -129,17 +132,17 @@ class Items(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One that is made from rows. Equal questions have equal answers."""
+    """A list query whose response is built from ``Items``. Equal ``question`` values share a response."""
 
     question: Hashable
     read: Callable[[View], tuple[int, Items]] = field(compare=False)
-    """Begins to read; returns the index of the read, too."""
+    """Starts reading from a view, and returns the index of the read and the items."""
     pretty: bool = False
     moment: Callable[[ReadableStore], Moment] = field(default=attrgetter("moment"), compare=False)
-    """See ``lists.Question``."""
+    """Returns the version of the rows that the document depends on."""
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
-        """See ``lists.Question``."""
+        """Return an empty body and the steps that fill it."""
         index, items = self.read(view)
         body = Body(bytes_max, _layout(items, pretty=self.pretty), "ask for less of it")
         body.stride = 1  # one item may have hundreds of checks, or be expensive to filter
@@ -167,7 +170,7 @@ def _encode(new: list[Any], *, named: bool) -> bytes:
 
 
 def _layout(items: Items, *, pretty: bool) -> Layout:
-    """Find out what stands around the items: write the document with one that is known."""
+    """Derive the layout by encoding the document with one placeholder item."""
     if items.around is None and not items.named:
         return PRETTY_ARRAY if pretty else ARRAY
     around = items.around or (lambda part: part)

@@ -1,4 +1,4 @@
-"""Lists of keys and entries."""
+"""List queries for key names and for full entries."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View, Visitor
 
 Encoder = Callable[[bytes, bytes], bytes]
-"""From a row, name and record, to an item of the list."""
+"""Encodes a row, given as its raw key and record, as an item of the list."""
 
 _WHOLE = Page()
 UNREADABLE: Final = "unreadable"
@@ -25,27 +25,27 @@ UNREADABLE: Final = "unreadable"
 
 
 class Wanted(NamedTuple):
-    """What to list."""
+    """A query for the keys under a prefix."""
 
     prefix: bytes
     entries: bool
-    """Entries, or only names."""
+    """Whether to list full entries instead of only names."""
     separator: bytes
-    """Names are cut behind it; empty: they are not cut."""
+    """If not empty, each name is truncated after the first separator that follows the prefix."""
     pretty: bool
     ttl: bool = False
-    """Entries tell how long they live."""
+    """Whether entries include their TTL."""
     page: Page | None = None
-    """Not all of it."""
+    """The page to return, or None for the whole list."""
     counted: bool = False
-    """Of the page, only how many names it has."""
+    """Whether to return only the number of names on the page."""
 
     def moment(self, store: ReadableStore) -> Moment:
-        """See ``lists.Question``: any write may change a list of keys."""
+        """Return the version of the whole store, because any write may change a list of keys."""
         return store.moment
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
-        """See ``lists.Question``."""
+        """Return an empty body and the steps that fill it."""
         layout = PRETTY_ARRAY if self.pretty else ARRAY
         body = Body(bytes_max, layout, "ask for a longer prefix, or for pages with ?limit")
         # A list may start after an ACL change, so this must use the rules of its own view.
@@ -67,16 +67,17 @@ class Wanted(NamedTuple):
     def _walk_page(self, view: View, body: Body, page: Page) -> Steps[int]:
         separator = b"" if self.entries else self.separator
         index, count = view.meta.kv_index, view.meta.count
-        is_known = count >= 0  # else some keys are hidden
+        is_known = count >= 0  # negative if ACLs hide some keys
         if self.counted and is_known and page == _WHOLE and not self.prefix and not separator:
-            body.layout = body.layout._replace(empty=b"%d" % count)  # the store counts as it goes
+            # the store maintains this count
+            body.layout = body.layout._replace(empty=b"%d" % count)
             return index
         walk = view.page(self.prefix, separator, page)
         encode = self._encoder()
         count = 0
 
         def take(raw: bytes, record: bytes) -> bool:
-            """Add an item to the page, or end the page before it: the next one begins with it."""
+            """Add an item to the page. If it does not fit, return False; it then starts the next page."""
             nonlocal count
             count += 1
             if not self.counted:
@@ -94,16 +95,16 @@ class Wanted(NamedTuple):
 
 
 class IndexOf(NamedTuple):
-    """Only the index that a list of a prefix has: to find it takes reading every key there."""
+    """A query for only the index of a prefix, which still requires reading every key under it."""
 
     prefix: bytes
 
     def moment(self, store: ReadableStore) -> Moment:
-        """See ``lists.Question``."""
+        """Return the version of the whole store."""
         return store.moment
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
-        """See ``lists.Question``."""
+        """Return an unused body and the steps that find the index."""
         return Body(bytes_max, ARRAY, ""), view.walk(self.prefix, lambda _raw, _record: None)
 
 
@@ -112,10 +113,10 @@ def _add(encode: Encoder, add: Callable[[bytes], None], raw: bytes, record: byte
 
 
 def _names(wanted: Wanted, body: Body) -> Visitor:
-    """Return what adds each name once, cut behind the separator."""
+    """Return a visitor that adds each distinct name, truncated after the separator."""
     separator, cut_from = wanted.separator, len(wanted.prefix) + 1
     last: bytes | None = None
-    """The last name that was cut: what lies under it stands together, so comparing is enough."""
+    """The last truncated name. Keys are sorted, so all keys under it follow it directly."""
 
     def visit(raw: bytes, _record: bytes) -> None:
         nonlocal last

@@ -1,10 +1,10 @@
-"""Answers that may be long, such as lists, built a little at a time from one moment of the store.
+"""Builds lists and other long responses in slices, from one consistent view of the store.
 
-A short list is answered within the read's own completion, unless others have used up that turn's share. A
-long one goes on in later turns, a few milliseconds in each, on a view that stands still meanwhile: so
-the answer is one moment's state, and heartbeats are never late because somebody listed everything (RC-11,
-RC-69). Long lists are bounded in number, the others wait their turn, and in bytes (RC-67). Whoever asks for
-the same list of the same state gets the same bytes.
+A short list is built inside the read's completion callback, unless this iteration's time budget is used
+up. A long list continues for a few milliseconds per event-loop iteration on a snapshot view. The
+response therefore reflects one point in time, and a large list never delays heartbeats (RC-11, RC-69).
+The size of a list and the number of concurrent long lists are limited, and further lists are queued
+(RC-67). Equal queries on the same state share one response.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from kvnode.store.readable import Moment, ReadableStore
 from kvnode.store.view import View
 
 _STEPS_BYTES = 256 * 1024
-"""Rows that are longer together are fewer: what a row costs depends on its value."""
+"""The time budget is also checked after this many bytes, because large values make rows more expensive."""
 
 Done = Callable[["Listed | None", Exception | None], None]
 
@@ -35,21 +35,23 @@ class Listed(NamedTuple):
     """A finished list."""
 
     body: bytes
-    """A JSON array."""
+    """The JSON document."""
     count: int  # type: ignore[assignment]  # a field, not tuple.count
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """Of the read; 0: nothing was ever written."""
+    """The index of the read, or 0 if nothing was ever written."""
     next_after: bytes | None = None
-    """Of a page: the name to go on after; None: this was the last one."""
+    """For a page, the name after which the next page starts. None on the last page."""
     summary: str = ""
-    """See ``Body``."""
+    """The value of ``Body.summary``."""
 
 
 class Question(Protocol):
-    """What is to be read, and how it is written down. Equal ones have equal answers at one moment."""
+    """Describes what to read and how to encode it. Equal queries on the same state have equal responses."""
 
     def moment(self, store: ReadableStore) -> Moment:
-        """Return the moment of the rows that are read: others may change, and the answer still holds."""
+        """Return the version of the rows that the query reads. Changes to other rows keep its response
+        valid.
+        """
         ...
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
@@ -60,27 +62,27 @@ class Question(Protocol):
 
 
 _Waiting = tuple[Callable[[], ReadableStore], Question, list[Done]]
-"""A list that begins later: what gives the store then, what is asked, and by whom."""
+"""A queued list: a function that returns the store when the list starts, the query, and the callbacks."""
 
 
 class Lists:
-    """All lists of one server that are being built. Whoever asks the same shares one."""
+    """Builds all lists of one server. Equal queries share one job."""
 
     def __init__(self, settings: HttpSettings, loop: Scheduler | None = None) -> None:
         self._settings = settings
         self._loop: Scheduler = loop or asyncio.get_running_loop()
         self._finished: defaultdict[str, Shared] = defaultdict(Shared)
-        """Finished answers, by ``Moment.rows``."""
+        """Caches of finished responses, by ``Moment.rows``."""
         self.shared = self._finished[""]
-        """Those that any write may change; also those of other reads."""
+        """The cache for responses that any write invalidates. Other reads use it too."""
         self._active: dict[_Job, None] = {}
-        """Long lists that go on in later turns."""
+        """The long lists that continue in later iterations."""
         self._waiting: dict[tuple[str, Question], _Waiting] = {}
-        """Long lists that have no place yet, in order, by who sees them."""
+        """Long lists that are waiting for a free slot, in order, keyed by viewer and query."""
         self._share = Share(settings.list_turn_s, self._loop)
-        self._handing_out = Share(settings.list_turn_s, self._loop)
+        self._notify_budget = Share(settings.list_turn_s, self._loop)
         self._late: deque[_Waiting] = deque()
-        """Lists, long or short, that came when the share of a turn was used up."""
+        """Lists of any length that arrived after the iteration's time budget was used up."""
 
     def build(
         self,
@@ -89,61 +91,64 @@ class Lists:
         done: Done,
         find: Callable[[], ReadableStore] | None = None,
     ) -> None:
-        """Build a list of this moment; ``done`` is called now when it is short, else later.
+        """Build a list. ``done`` is called immediately if it is short, and later otherwise.
 
-        A list that has to wait is one of the moment at which it starts: newer, never older. ``find`` then
-        gives the store by the access rules of that moment; without it they do not matter.
+        A queued list reflects the state at the time it starts, which is never older than the request.
+        ``find`` then returns the store as filtered by the ACLs at that time. Without ``find``,
+        ``store`` is reused.
         """
-        dones = [done]
-        if self._joins(store, wanted, dones):
+        callbacks = [done]
+        if self._joins(store, wanted, callbacks):
             return
         find = find or (lambda: store)
         if not self._is_any_due():
             if self._share.has_time():
-                self._begin(_Job(store, wanted, self._settings, dones), find)
+                self._begin(_Job(store, wanted, self._settings, callbacks), find)
                 return
             self._loop.call_soon(self._begin_due)
-        self._late.append((find, wanted, dones))
+        self._late.append((find, wanted, callbacks))
 
-    def _joins(self, store: ReadableStore, wanted: Question, dones: list[Done]) -> bool:
-        """Share the same list with others, if it is finished, waits or is under way."""
+    def _joins(self, store: ReadableStore, wanted: Question, callbacks: list[Done]) -> bool:
+        """Attach the callbacks to an equal list that is cached, queued or running. Return whether one
+        exists.
+        """
         moment = wanted.moment(store)
         listed: Listed | None = self._finished[moment.rows].find(moment, wanted)
         if listed is not None:
-            self._hand_out(deque(dones), listed, None)
+            self._notify(deque(callbacks), listed, None)
             return True
         waiting = self._waiting.get((store.viewer, wanted))
         if waiting is not None:
-            waiting[2].extend(dones)
+            waiting[2].extend(callbacks)
             return True
         for active in self._active:
             if active.wanted == wanted and active.at == moment:
-                active.dones += dones
+                active.callbacks += callbacks
                 return True
         return False
 
-    def _has_place(self) -> bool:
+    def _has_free_slot(self) -> bool:
         return len(self._active) < self._settings.long_lists_max
 
     def _is_any_due(self) -> bool:
-        """Whether a list waits for nothing but time; then ``_begin_due`` is on its way."""
-        return bool(self._late or (self._waiting and self._has_place()))
+        """Return whether a queued list needs only time to start. If so, ``_begin_due`` is scheduled."""
+        return bool(self._late or (self._waiting and self._has_free_slot()))
 
     def _begin_due(self) -> None:
-        """Begin lists that had to wait. A free place goes to who has waited longest."""
+        """Start queued lists. A free slot goes to the list that has waited longest."""
         try:
             while self._is_any_due() and self._share.has_time():
-                if self._waiting and self._has_place():
-                    find, wanted, dones = self._waiting.pop(next(iter(self._waiting)))
+                if self._waiting and self._has_free_slot():
+                    find, wanted, callbacks = self._waiting.pop(next(iter(self._waiting)))
                 else:
-                    find, wanted, dones = self._late.popleft()
+                    find, wanted, callbacks = self._late.popleft()
                 try:
                     store = find()
-                    if self._joins(store, wanted, dones):
+                    if self._joins(store, wanted, callbacks):
                         continue
-                    job = _Job(store, wanted, self._settings, dones)
-                except Exception as error:  # noqa: BLE001  # whatever it is, it is the answer
-                    self._hand_out(deque(dones), None, error)
+                    job = _Job(store, wanted, self._settings, callbacks)
+                except Exception as error:  # noqa: BLE001  # any error becomes the response
+                    self._notify(deque(callbacks), None, error)
                 else:
                     self._begin(job, find)
         finally:
@@ -153,16 +158,18 @@ class Lists:
     def _begin(self, job: _Job, find: Callable[[], ReadableStore]) -> None:
         if job.advance(self._settings.list_turn_s):
             self._deliver(job)
-        elif self._has_place():
+        elif self._has_free_slot():
             self._active[job] = None
-            self._loop.call_soon(self._go_on, job, Share(self._settings.list_turn_s, self._loop))
+            self._loop.call_soon(
+                self._run_slice, job, Share(self._settings.list_turn_s, self._loop)
+            )
         else:
             job.close()
-            self._waiting[job.at.viewer, job.wanted] = (find, job.wanted, job.dones)
+            self._waiting[job.at.viewer, job.wanted] = (find, job.wanted, job.callbacks)
 
-    def _go_on(self, job: _Job, share: Share) -> None:
+    def _run_slice(self, job: _Job, share: Share) -> None:
         if not job.advance(share.left_s()):
-            self._loop.call_soon(self._go_on, job, share)
+            self._loop.call_soon(self._run_slice, job, share)
             return
         if self._waiting and not self._is_any_due():
             self._loop.call_soon(self._begin_due)
@@ -170,34 +177,36 @@ class Lists:
         self._deliver(job)
 
     def _deliver(self, job: _Job) -> None:
-        """Hand over what was built, to as many as a turn has time for."""
+        """Cache the result of a finished job, and pass it to the callbacks."""
         listed, error = job.result()
         if listed is not None:
             self._finished[job.at.rows].keep(job.at, job.wanted, listed, len(listed.body))
-        self._hand_out(deque(job.dones), listed, error)
+        self._notify(deque(job.callbacks), listed, error)
 
-    def _can_hand_out(self) -> bool:
-        return self._handing_out.left_s() > 0
+    def _has_time_to_notify(self) -> bool:
+        return self._notify_budget.left_s() > 0
 
-    def _hand_out(self, dones: deque[Done], listed: Listed | None, error: Exception | None) -> None:
+    def _notify(
+        self, callbacks: deque[Done], listed: Listed | None, error: Exception | None
+    ) -> None:
         try:
-            drain(dones, lambda done: done(listed, error), self._can_hand_out)
+            drain(callbacks, lambda done: done(listed, error), self._has_time_to_notify)
         finally:
-            if dones:
-                self._loop.call_soon(self._hand_out, dones, listed, error)
+            if callbacks:
+                self._loop.call_soon(self._notify, callbacks, listed, error)
 
 
 class _Job:
-    """One answer under way."""
+    """A list that is being built."""
 
     def __init__(
-        self, store: ReadableStore, wanted: Question, settings: HttpSettings, dones: list[Done]
+        self, store: ReadableStore, wanted: Question, settings: HttpSettings, callbacks: list[Done]
     ) -> None:
         self.at = wanted.moment(store)
         self.view: View = store.view()
         self.wanted = wanted
-        self.dones = dones
-        """Who waits for it."""
+        self.callbacks = callbacks
+        """The callbacks of the requests that are waiting for this list."""
         self._index = 0
         self._error: Exception | None = None
         try:
@@ -208,15 +217,15 @@ class _Job:
         self._steps = _in_strides(steps, self._body)
 
     def advance(self, turn_s: float) -> bool:
-        """Work for about ``turn_s`` seconds; True: finished, or failed."""
+        """Run for about ``turn_s`` seconds. Return True if the list is complete or has failed."""
         try:
             take_share(self._steps, UNLIMITED, deadline(turn_s, perf_counter), 1)
         except StopIteration as end:
             self._index = end.value
         except InvariantBroken:
-            # The engine was swapped for a snapshot's while it was being read.
+            # A snapshot replaced the engine during the read.
             self._error = NotNow("the data was replaced while it was being listed")
-        except Exception as error:  # noqa: BLE001  # whatever it is, it is the answer
+        except Exception as error:  # noqa: BLE001  # any error becomes the response
             self._error = error
         else:
             return False
@@ -224,14 +233,16 @@ class _Job:
         return True
 
     def close(self) -> None:
-        """Release the view and the walk. A walk that was broken off would keep the engine's old files and
-        buffers until the garbage collector finds it.
+        """Release the view and the scan.
+
+        An abandoned scan would otherwise pin the engine's old files and buffers until garbage
+        collection.
         """
         self._steps.close()
         self.view.close()
 
     def result(self) -> tuple[Listed | None, Exception | None]:
-        """Return what was built, or why it was not."""
+        """Return the list and None, or None and the error."""
         if self._error is not None:
             return None, self._error
         body, count = self._body.finish()

@@ -1,8 +1,8 @@
-"""Equal answers are made once: what was made of the store's newest state, for whoever asks the same.
+"""Caches responses for the newest state of the store, so that equal requests are built only once.
 
-Thousands of watchers wake at one change and ask for the same bytes. What is kept belongs to one moment of the
-rows that it was made of, so nothing in it can be out of date, and it is bounded, however many clients ask for
-it (RC-67).
+One change can wake thousands of watchers that all request the same bytes. Every entry belongs to one
+version of the rows that it was built from, so it can never be stale. The cache has a size limit,
+regardless of the number of clients (RC-67).
 """
 
 from __future__ import annotations
@@ -13,32 +13,32 @@ from typing import Any
 from kvnode.store.readable import Moment
 
 BYTES_MAX = 4 * 1024 * 1024
-"""Kept at a time. Whatever is longer is made anew for each who asks."""
+"""The size limit of one cache. A response that does not fit is built again for each request."""
 _OVERHEAD_BYTES = 256
-"""Counted for each answer besides its body."""
+"""The bytes counted per entry in addition to its body."""
 
 
 class Shared:
-    """The answers of one server that were made of the newest state of the same rows."""
+    """The cached responses that depend on the same set of rows, for the newest version of those rows."""
 
     def __init__(self) -> None:
         self._bytes = 0
         self._index = -1
-        self._made: dict[Hashable, Any] = {}
+        self._responses: dict[Hashable, Any] = {}
 
     def find(self, moment: Moment, question: Hashable) -> Any:
-        """Return what was made for ``question`` at a moment of the store; None: nothing."""
+        """Return the cached response to ``question`` for this version and viewer, or None."""
         index, viewer, _ = moment
-        return self._made.get((viewer, question)) if index == self._index else None
+        return self._responses.get((viewer, question)) if index == self._index else None
 
-    def keep(self, moment: Moment, question: Hashable, made: Any, size: int) -> None:
-        """Keep what was made at a moment, unless a newer one is known or there is no room."""
+    def keep(self, moment: Moment, question: Hashable, response: Any, size: int) -> None:
+        """Cache a response, unless a newer version has been seen or the cache is full."""
         index, viewer, _ = moment
         if index > self._index:
-            self._made.clear()
+            self._responses.clear()
             self._bytes = 0
             self._index = index
         size += _OVERHEAD_BYTES
         if index == self._index and self._bytes + size <= BYTES_MAX:
-            self._made[viewer, question] = made
+            self._responses[viewer, question] = response
             self._bytes += size

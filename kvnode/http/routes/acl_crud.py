@@ -1,7 +1,8 @@
-"""Reads and changes of tokens, policies and the like, as operations of routes.
+"""Read and write operations for ACL objects (tokens, policies and so on), shared by their routes.
 
-A change is checked against the rows that this node knows once it is up to date, and takes effect only if no
-row has changed since (``kvnode.store.commands.acl``); else it is checked again.
+Changes use optimistic concurrency. A change is validated against this node's rows after a consistent
+read, and takes effect only if no row has changed since (``kvnode.store.commands.acl``). Otherwise it is
+validated again.
 """
 
 from __future__ import annotations
@@ -48,49 +49,54 @@ from kvnode.store.view import View
 V = TypeVar("V")
 D = TypeVar("D", Policy, Role, AuthMethod, BindingRule)
 
-_LOOKED_AT: Final = 100
-"""So many tokens are looked at, and at most removed, when a new one is made."""
-_ROWS_A_TURN: Final = 1000
-"""So many are looked at in one turn of the loop by a change that is made in turns."""
-_TRIES_IN_TURNS: Final = 5
-"""After others have come between so often, it is made in one turn: logins that never pause must not keep an
-auth method from being deleted."""
+_EXPIRY_SCAN_TOKENS: Final = 100
+"""The number of tokens that are checked for expiry whenever a token is created."""
+_ROWS_PER_SLICE: Final = 1000
+"""The number of rows that a sliced change scans per event-loop iteration."""
+_SLICED_TRIES_MAX: Final = 5
+"""After this many conflicts, a change is planned in a single iteration. Otherwise continuous logins
+could prevent an auth method from ever being deleted.
+"""
 
 
 class Change(NamedTuple):
-    """What a request wants to be changed."""
+    """The rows that a request writes and removes."""
 
     puts: Sequence[AclPut]
     removals: Sequence[tuple[str, str]]
     document: Callable[[int], Any]
-    """Gives the answer, JSON or a ``Response``, from the index at which it was done."""
+    """Builds the response, a JSON value or a ``Response``, from the index at which the change was
+    applied.
+    """
 
     def command(self, as_of: int) -> AclWrite:
-        """Return what makes it, unless any row has changed after an index."""
+        """Return a command that applies the change unless a row has changed after index ``as_of``."""
         return AclWrite(as_of, tuple(self.puts), tuple(self.removals))
 
     def answer(self, result: Result) -> Response:
-        """Say that it was made."""
+        """Build the response to the applied change."""
         answer = self.document(result.index)
         return answer if isinstance(answer, Response) else json_answer(answer)
 
 
 Plan = Callable[[Engine], Change]
-"""Judges a request by the rows that there are."""
+"""Validates a request against the current rows, and returns its change."""
 LongPlan = Callable[[Engine], Change | Steps[Change]]
-"""The same, perhaps with a step for each row. No scan is open between two steps."""
+"""A ``Plan`` that may instead return steps, one per row. No scan may stay open between two steps."""
 _ReadIndex = Callable[[Callable[[bytes], bytes | None]], int]
 
 
 class AclRows:
-    """The rows of a cluster, seen whole: who may ask is said by the routes' needs."""
+    """Unfiltered access to the ACL rows. The routes are responsible for authorization."""
 
     def __init__(self, replica: ReplicaFacade, read_index: _ReadIndex = read_acl_index) -> None:
         """``read_index`` returns the index of the last change to the rows in question."""
         self._read_index = read_index
         self._replica = replica
         self._in_thread = asyncio.Lock()
-        """One job at a time: each thread takes the interpreter from the loop."""
+        """Allows one threaded job at a time, because each thread competes with the event loop for the
+        GIL.
+        """
 
     def read(
         self,
@@ -99,7 +105,7 @@ class AclRows:
         show: Callable[[Engine, V], Any],
         missing: Refusal | None = None,
     ) -> Read:
-        """Answer with what is found, as JSON, or with ``missing``; without that as one who may not see it."""
+        """Respond with one object as JSON. If it does not exist, raise ``missing``, or else deny access."""
         options = request.options.judged()
 
         def answer(*_: object) -> Found:
@@ -129,12 +135,12 @@ class AclRows:
         def has_news(*_: object) -> bool:
             return self._read_index(self._replica.store.engine.get) > options.index
 
-        # The prefix also matches the index of prepared queries, so not every change is news.
+        # The prefix also matches the index of prepared queries, so a wake-up may be spurious.
         watch = Watch(REGISTRY, ACL_INDEX.encode(), True, has_news, patient=True)
         return watch if options.index else None
 
     def change(self, plan: Plan) -> Read:
-        """Judge a change by what is known now, and make it if that still holds in the log."""
+        """Plan a change from the current rows and propose it. It is planned again after a conflict."""
 
         def answer(*_: object) -> Write:
             engine = self._replica.store.engine
@@ -145,7 +151,9 @@ class AclRows:
         return Read(NO_OPTIONS, answer)
 
     async def change_in_turns(self, request: Request, plan: LongPlan) -> Response:
-        """Do as ``change`` for a request that needs ``ACL_WRITE``, and let others run meanwhile."""
+        """Like ``change``, but plan in slices. The request must have ``ACL_WRITE``, checked on every
+        attempt.
+        """
         replica, tries = self._replica, 0
         while True:
             await catch_up(replica)
@@ -157,35 +165,41 @@ class AclRows:
             if isinstance(found, Change):
                 change = found
             else:
-                change = finish(found) if tries > _TRIES_IN_TURNS else await self._in_turns(found)
+                change = (
+                    finish(found)
+                    if tries > _SLICED_TRIES_MAX
+                    else await self._plan_in_slices(found)
+                )
             if change is not None:
                 result = await wait_for(partial(replica.write, change.command(as_of)))
                 if not isinstance(result.value, Refused):
                     return change.answer(result)
 
     async def change_after(self, job: Job, request: Request, plan: LongPlan) -> Response:
-        """Do the same once a thread has done a job, which makes the plan short."""
+        """Run ``job`` in a thread to do the expensive part of the plan, then call ``change_in_turns``."""
         async with self._in_thread:
             await asyncio.to_thread(job)
         return await self.change_in_turns(request, plan)
 
-    async def _in_turns(self, steps: Steps[Change]) -> Change | None:
-        """Follow a plan to its end; None: the rows have changed meanwhile, or were replaced."""
+    async def _plan_in_slices(self, steps: Steps[Change]) -> Change | None:
+        """Run a plan to completion. Return None if the rows changed or the engine was replaced
+        meanwhile.
+        """
         store, share = self._replica.store, Share(budget_table.ACL_CHANGE_S)
         engine, as_of = store.engine, self._read_index(store.engine.get)
         while store.engine is engine and self._read_index(engine.get) == as_of:
             try:
-                take_share(steps, _ROWS_A_TURN, share.has_time)
+                take_share(steps, _ROWS_PER_SLICE, share.has_time)
             except StopIteration as end:
                 change: Change = end.value
-                await asyncio.sleep(0)  # to propose thousands of rows takes a turn of its own
+                await asyncio.sleep(0)  # proposing thousands of rows needs its own iteration
                 return change
             await asyncio.sleep(0)
         return None
 
 
 def without_method(name: str, engine: Engine) -> Steps[Change]:
-    """Remove an auth method, its binding rules, and the tokens that it gave."""
+    """Plan the removal of an auth method, its binding rules, and the tokens that it issued."""
     rows = [(KINDS[AuthMethod], name)]
     for rule in find_all(engine, BindingRule):
         if rule.method == name:
@@ -197,38 +211,41 @@ def without_method(name: str, engine: Engine) -> Steps[Change]:
             rows.append((KINDS[Token], found[0]))
             secrets.append(found[1])
         yield
-    # RocksDB takes all rows in one step, which is shorter if they come in order.
+    # RocksDB writes all rows in one step, which is faster if they are sorted.
     rows += [(SECRET, secret) for secret in sorted(secrets)]
     return Change((), rows, lambda _: True)
 
 
 def replacing(former: D | None, value: D, show: Callable[[D], Any]) -> Change:
-    """Put a value in the place of the former one with its id, if there is one, and answer with it."""
+    """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
     made = value._replace(create_index=former.create_index if former else 0)
     return Change([put(value)], (), lambda index: show(at(made, index)))
 
 
 def new_token(secret: str) -> Token:
-    """Make a token without rights."""
+    """Create a token without permissions."""
     return Token(str(uuid.uuid4()), hashed(secret), created=stamp(datetime.now(UTC)))
 
 
 def ended(engine: Engine, now: datetime, near: str) -> list[tuple[str, str]]:
-    """Find some tokens whose time is over: whoever makes a new one removes them.
+    """Return the rows of some expired tokens, to be removed when a new token is created.
 
-    Few are looked at, those that follow the id of the new one. Ids are random, so each has its turn.
+    Only a few tokens are checked: those whose IDs follow ``near``, the new token's ID. IDs are random,
+    so every token is checked eventually.
     """
-    some = islice(chain(find_all(engine, Token, near), find_all(engine, Token)), _LOOKED_AT)
+    some = islice(
+        chain(find_all(engine, Token, near), find_all(engine, Token)), _EXPIRY_SCAN_TOKENS
+    )
     return list(
         dict.fromkeys([row for token in some if token.is_over(now) for row in rows_of(token)])
     )
 
 
 def rows_of(token: Token) -> list[tuple[str, str]]:
-    """Return what to remove with a token."""
+    """Return the rows to remove when a token is deleted."""
     return [(KINDS[Token], token.row_id), (SECRET, token.secret)]
 
 
 def at(value: Any, index: int) -> Any:
-    """Return a value as it is once it was written at an index."""
+    """Return ``value`` with the create and modify indexes that it has after a write at ``index``."""
     return value._replace(create_index=value.create_index or index, modify_index=index)

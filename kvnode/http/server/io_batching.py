@@ -1,9 +1,9 @@
-"""Requests that come together are read together, and answers that are ready together leave together.
+"""Batches the parsing of requests and the sending of responses across connections.
 
-A processor takes several times as long for code that it has not just run, and each receive and each send of
-the kernel drives that code out. So what many connections need is done in one go for each step, and not from
-the first byte to the last for one connection after the other. With 32 connections that spares a fifth of a
-leader's time for each read; with one, nothing waits here.
+Code runs several times slower when it is not in the CPU's caches, and every receive or send system call
+evicts it. So each stage is run for many connections in a row, instead of handling one connection from
+start to finish. With 32 connections this saves a fifth of the leader's CPU time per read. With one
+connection, nothing is delayed.
 """
 
 from __future__ import annotations
@@ -18,55 +18,57 @@ from kvnode.scheduling.budget import Share
 from kvnode.scheduling.steps import drain
 
 SMALL_BYTES: Final = 4096
-"""Longer requests and answers are not kept for a batch: many of them would take much memory."""
+"""Larger requests and responses are not batched, because holding many of them would use too much memory."""
 PROBE: Final = b"GET /health"
-"""So begins a health probe."""
+"""The prefix of a health probe request."""
 STEPS_MAX: Final = 256
-"""In one turn of the loop: they take some milliseconds, and heartbeats and timers have theirs in between."""
-_UNTIMED: Final = 16
-"""Steps between two looks at the clock."""
+"""The step limit per event-loop iteration. It takes a few milliseconds, so heartbeats and timers stay
+on time.
+"""
+_STRIDE: Final = 16
+"""The number of steps between two checks of the time budget."""
 _FEW: Final = 3
-"""So many connections are not worth the wait for the next turn of the loop."""
+"""With this many connections or fewer, batching is not worth waiting for the next iteration."""
 
 _Step = tuple[Callable[[], None], Callable[[], None]]
 """A step, and the function that aborts its connection."""
 
 
 def may_wait(data: bytes) -> bool:
-    """Whether received bytes may be kept for a batch: there are few, and they are no probe."""
+    """Return whether received data may be delayed for a batch: it is small, and is not a health probe."""
     return 0 < len(data) <= SMALL_BYTES and not data.startswith(PROBE)
 
 
 class Batches:
-    """Steps of many connections, done one after the other at the next turn of the loop."""
+    """Collects steps from many connections, and runs them together in the next event-loop iteration."""
 
     def __init__(self, loop: Scheduler, steps_max: int = STEPS_MAX) -> None:
-        """Do so many steps in a turn at most."""
+        """Run at most ``steps_max`` steps per iteration."""
         self._loop = loop
         self._share = Share(budget_table.IO_BATCH_S, loop)
         self._steps_max = steps_max
         self._steps: deque[_Step] = deque()
         self.is_due = False
         self.is_worthwhile = False
-        """Whether the last batch was a large one: the next requests will come together as well."""
+        """Whether the last batch was large, which predicts that the next requests also arrive together."""
 
     def add(self, step: Callable[[], None], abort: Callable[[], None]) -> None:
-        """Do this step with those of the others.
+        """Add a step to the next batch.
 
-        ``abort`` cuts its connection should the step fail. An answer may be missing then: whoever waits for
-        it would wait forever, or take the next one for it.
+        If the step raises, ``abort`` closes its connection. A response may be missing then, so the
+        client would otherwise wait forever or mistake the next response for it.
         """
         self._steps.append((step, abort))
         self.begin()
 
     def begin(self) -> None:
-        """Let the next turn do what is added until then."""
+        """Schedule a batch for the next iteration, unless one is already scheduled."""
         if not self.is_due:
             self.is_due = True
             self._loop.call_soon(self._run)
 
     def gathers(self, waiting: int) -> bool:
-        """Whether an answer should go with those of others, of which ``waiting`` are in progress."""
+        """Return whether a response should be batched, given ``waiting`` requests in progress."""
         return self.is_due or waiting > _FEW
 
     def _run(self) -> None:
@@ -74,8 +76,8 @@ class Batches:
         count = len(steps)
         self.is_worthwhile = count > _FEW
         try:
-            drain(steps, _run_step, self._share.has_time, min(count, self._steps_max), _UNTIMED)
-        finally:  # also after a step that failed: it must not take the others with it
+            drain(steps, _run_step, self._share.has_time, min(count, self._steps_max), _STRIDE)
+        finally:  # a failed step must not strand the remaining ones
             self.is_due = bool(steps)
             if steps:
                 self._loop.call_soon(self._run)

@@ -1,4 +1,4 @@
-"""Long lists: one moment's state, without holding up anybody else."""
+"""Long lists reflect one point in time, and do not block other work."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import gc
 import json
 from collections.abc import Callable
-from time import perf_counter
 
 import pytest
 
@@ -52,14 +51,14 @@ async def build(lists: Lists, store: Store, wanted: Wanted) -> Listed:
 ALL = Wanted(b"p/", entries=True, separator=b"", pretty=False)
 
 
-async def test_a_short_list_is_answered_at_once() -> None:
+async def test_short_list_is_built_immediately() -> None:
     answers: list[Listed | None] = []
     make().build(filled(3), ALL, lambda listed, _: answers.append(listed))
     assert answers[0] is not None
     assert (answers[0].count, answers[0].index) == (3, 3)
 
 
-async def test_the_summary_of_a_list_is_kept_with_it() -> None:
+async def test_summary_is_cached_with_the_list() -> None:
     begun = []
 
     class Summed:
@@ -81,22 +80,20 @@ async def test_the_summary_of_a_list_is_kept_with_it() -> None:
         assert (listed.index, listed.summary, len(begun)) == (7, "warning", 1)
 
 
-async def test_a_long_list_lets_others_run() -> None:
-    """RC-69: no turn of the loop is held for much longer than asked."""
+async def test_long_list_takes_several_iterations() -> None:
+    """RC-69. ``tests/http/test_sliced_reads.py`` limits the rows per iteration."""
     store = filled()
-    longest = turns = 0.0
+    turns = 0
     task = asyncio.create_task(build(make(list_turn_s=0.001), store, ALL))
     while not task.done():
-        before = perf_counter()
         await asyncio.sleep(0)
-        longest = max(longest, perf_counter() - before)
         turns += 1
     listed = await task
     assert len(json.loads(listed.body)) == KEYS
     assert turns > 5
 
 
-async def test_a_long_list_is_of_one_moment() -> None:
+async def test_long_list_reflects_one_point_in_time() -> None:
     store = filled()
     task = asyncio.create_task(build(make(list_turn_s=0.0), store, ALL))
     await asyncio.sleep(0)
@@ -106,7 +103,7 @@ async def test_a_long_list_is_of_one_moment() -> None:
     assert (listed.count, listed.index) == (KEYS, KEYS)
 
 
-async def test_long_lists_wait_for_each_other() -> None:
+async def test_concurrent_long_lists_are_limited() -> None:
     """RC-67."""
     store = filled()
     lists = make(list_turn_s=0.0, long_lists_max=2)
@@ -119,8 +116,8 @@ async def test_long_lists_wait_for_each_other() -> None:
     assert (await build(lists, store, ALL)).count == KEYS
 
 
-async def test_a_list_that_had_to_wait_goes_by_the_newest_access_rules() -> None:
-    """Those by which it was asked for may have allowed more."""
+async def test_queued_list_uses_the_newest_acls() -> None:
+    """The ACLs at the time of the request may have allowed more."""
     lists = make(list_turn_s=0.0, long_lists_max=1)
     first = asyncio.create_task(build(lists, filled(), ALL))
     await asyncio.sleep(0)
@@ -133,8 +130,8 @@ async def test_a_list_that_had_to_wait_goes_by_the_newest_access_rules() -> None
     assert listed.count == 3
 
 
-async def test_a_list_that_has_to_wait_keeps_nothing_of_the_engine() -> None:
-    """What it had begun would keep old files and buffers until the garbage collector comes."""
+async def test_queued_list_holds_no_view() -> None:
+    """An open view would pin old files and buffers until garbage collection."""
     lists, store = make(list_turn_s=0.0, long_lists_max=0), filled()
     gc.collect()
     gc.disable()
@@ -145,7 +142,7 @@ async def test_a_list_that_has_to_wait_keeps_nothing_of_the_engine() -> None:
         gc.enable()
 
 
-async def test_a_list_that_fails_gives_its_place_back() -> None:
+async def test_failed_list_releases_its_slot() -> None:
     store = filled()
     lists = make(list_turn_s=0.0, long_lists_max=1)
     real, opened = store.view, []
@@ -186,8 +183,8 @@ async def test_the_layout_does_not_depend_on_the_length(pretty: bool, entries: b
     assert listed.body.decode() == again + ("\n" if pretty else "")
 
 
-async def test_a_list_above_the_bound_is_400_and_says_so(start: Start) -> None:
-    """RC-67: a list of everything must not take the node's memory."""
+async def test_list_above_the_size_limit_is_rejected_with_400(start: Start) -> None:
+    """RC-67: listing everything must not exhaust the node's memory."""
     node = await start(list_bytes_max=1000)
     for i in range(30):
         await node.wire("PUT", f"/v1/kv/p/{i}", b"x" * 20)
@@ -200,8 +197,10 @@ async def test_a_list_above_the_bound_is_400_and_says_so(start: Start) -> None:
     assert (await node.wire("GET", "/v1/kv/p/?keys")).status == 200
 
 
-async def test_many_short_lists_share_the_time_of_a_turn() -> None:
-    """RC-69. No time at all for a turn: one list in each, in order, of the moment at which it begins."""
+async def test_short_lists_share_one_time_budget() -> None:
+    """RC-69. With a budget of 0, one list starts per iteration, in order, and reads the state at its
+    start.
+    """
     store, lists = filled(3), make(list_turn_s=0.0)
     counts: list[tuple[int, int]] = []
     for number in range(3):
@@ -215,7 +214,7 @@ async def test_many_short_lists_share_the_time_of_a_turn() -> None:
     assert counts == [(0, 1), (1, 1), (2, 2)]
 
 
-async def test_who_waited_for_a_turn_is_judged_by_the_rules_of_then() -> None:
+async def test_delayed_list_is_authorized_when_it_starts() -> None:
     def gone() -> Store:
         raise PermissionDenied
 
@@ -228,8 +227,8 @@ async def test_who_waited_for_a_turn_is_judged_by_the_rules_of_then() -> None:
     assert [type(error) for error in errors] == [type(None), PermissionDenied, type(None)]
 
 
-async def test_a_free_place_is_passed_on_by_who_does_not_need_it_any_more() -> None:
-    """One is refused by then and one has become short; the next comes before whoever asks later."""
+async def test_free_slot_passes_to_the_next_list_that_needs_it() -> None:
+    """One queued list is denied and one has become short. The next one still precedes later requests."""
     store, lists = filled(100), make(list_turn_s=0.0, long_lists_max=1)
     ended: list[tuple[int, int | None]] = []
 

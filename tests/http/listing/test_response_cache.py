@@ -1,4 +1,4 @@
-"""Equal answers are made once for each change of the rows that they are made of (RC-67)."""
+"""Equal responses are built once per change of the rows that they depend on (RC-67)."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ async def write_keys(node: conftest.Node) -> None:
         ("/v1/session/list", session),
     ],
 )
-async def test_watchers_cost_one_answer_for_each_change(
+async def test_response_is_built_once_per_change_for_all_watchers(
     start: Start, monkeypatch: pytest.MonkeyPatch, path: str, change: Callable[[int], Command]
 ) -> None:
-    """However many there are, and whatever is written to keys while they are answered."""
-    node = await start(list_turn_s=0.0)  # so one of them is answered in a turn
+    """Unrelated key writes between the responses must not invalidate the cache."""
+    node = await start(list_turn_s=0.0)  # one watcher per iteration
     built: list[Document] = []
     begin = Document.begin
 

@@ -1,4 +1,4 @@
-"""Steps of many connections are done together, and one that fails takes no other with it."""
+"""Steps of many connections run together, and a failing step does not affect the others."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from tests.replica.harness import patches_classes
 
 
 def ignore() -> None:
-    """Nobody's connection."""
+    """Do nothing. Used as the abort callback of a step without a connection."""
 
 
-def test_steps_wait_for_the_next_turn_and_keep_their_order() -> None:
+def test_steps_run_in_order_in_the_next_iteration() -> None:
     loop, done = Loop(), []
     batches = Batches(loop)
     for number in range(5):
@@ -36,7 +36,7 @@ def test_steps_wait_for_the_next_turn_and_keep_their_order() -> None:
     assert batches.is_worthwhile
 
 
-def test_what_a_step_adds_is_done_in_the_turn_after() -> None:
+def test_step_added_by_a_step_runs_in_the_following_iteration() -> None:
     loop = Loop()
     batches = Batches(loop)
     done = []
@@ -48,7 +48,7 @@ def test_what_a_step_adds_is_done_in_the_turn_after() -> None:
     assert not loop.due
 
 
-def test_a_step_that_fails_costs_its_connection_and_no_other() -> None:
+def test_failing_step_aborts_only_its_own_connection() -> None:
     loop, done, cut = Loop(), [], []
     batches = Batches(loop)
     steps = (partial(done.append, 1), lambda: 1 // 0, partial(done.append, 2))
@@ -61,7 +61,7 @@ def test_a_step_that_fails_costs_its_connection_and_no_other() -> None:
     assert cut == [1]
 
 
-def test_a_turn_ends_before_it_is_long() -> None:
+def test_steps_per_iteration_are_limited() -> None:
     loop, done = Loop(), []
     batches = Batches(loop)
     for number in range(STEPS_MAX + 1):
@@ -73,7 +73,7 @@ def test_a_turn_ends_before_it_is_long() -> None:
     assert not loop.due
 
 
-def test_fewer_are_done_in_a_turn_if_they_are_slow() -> None:
+def test_slow_steps_are_limited_by_the_time_budget() -> None:
     loop = Loop()
     batches = Batches(loop)
     for _ in range(100):
@@ -85,8 +85,8 @@ def test_fewer_are_done_in_a_turn_if_they_are_slow() -> None:
     assert loop.now == pytest.approx(0.02)
 
 
-async def test_many_clients_at_once_get_their_own_answers(start: Start) -> None:
-    """In rounds, so that most requests and answers go in batches."""
+async def test_concurrent_clients_get_their_own_responses(start: Start) -> None:
+    """The clients run in rounds, so that most requests and responses are batched."""
     node = await start()
 
     async def use(name: str) -> None:
@@ -108,7 +108,7 @@ async def _until(condition: Callable[[], object]) -> None:
 
 
 async def _connect(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Connection]:
-    """Return a client's end of a new connection, and the server's."""
+    """Return the client's and the server's end of a new connection."""
     connections = node.server._hub.connections
     before = set(connections)
     reader, writer = await node.connect()
@@ -116,8 +116,8 @@ async def _connect(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWrit
     return reader, writer, (connections - before).pop()
 
 
-async def test_what_comes_while_a_request_waits_for_its_batch_stays_with_it(start: Start) -> None:
-    """Also when another shell answers that request."""
+async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(start: Start) -> None:
+    """This also holds if the aiohttp server handles that request."""
     node = await start()
     reader, _, connection = await _connect(node)
     node.server._hub.batches.is_worthwhile = True
@@ -128,8 +128,10 @@ async def test_what_comes_while_a_request_waits_for_its_batch_stays_with_it(star
 
 
 @pytest.mark.usefixtures("company")
-async def test_a_connection_is_handed_over_once_its_client_takes_the_answers(start: Start) -> None:
-    """The transport tells the other shell that the client reads on only if it knew of the pause."""
+async def test_connection_moves_to_aiohttp_only_after_its_client_reads_the_responses(
+    start: Start,
+) -> None:
+    """Aiohttp is notified that writing may resume only if it also saw the pause."""
     node = await start()
     failed: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: failed.append(context))
@@ -158,8 +160,10 @@ async def test_a_connection_is_handed_over_once_its_client_takes_the_answers(sta
 
 
 @pytest.mark.usefixtures("company")
-async def test_answers_do_not_pile_up_before_they_leave(start: Start) -> None:
-    """Else the transport could not say that the client does not take them, and each would be copied often."""
+async def test_responses_do_not_accumulate_in_the_batch_buffer(start: Start) -> None:
+    """Otherwise the transport could not apply backpressure, and each response would be copied
+    repeatedly.
+    """
     node = await start()
     _, _, connection = await _connect(node)
     connection.data_received(b"GET /v1/kv/a?index=x HTTP/1.1\r\nHost: h\r\n\r\n" * 200)
@@ -168,10 +172,10 @@ async def test_answers_do_not_pile_up_before_they_leave(start: Start) -> None:
 
 @patches_classes
 @pytest.mark.parametrize("in_batches", [False, True])
-async def test_no_answer_takes_the_place_of_one_that_could_not_be_sent(
+async def test_later_response_never_replaces_one_that_failed_to_send(
     start: Start, monkeypatch: pytest.MonkeyPatch, in_batches: bool
 ) -> None:
-    """The client of a pipeline knows answers by their order alone."""
+    """A pipelining client matches responses to requests only by their order."""
     node = await start()
     await node.wire("PUT", "/kv/a", "first")
     await node.wire("PUT", "/kv/b", "second")
@@ -194,8 +198,8 @@ async def test_no_answer_takes_the_place_of_one_that_could_not_be_sent(
     writer.close()
 
 
-async def _closed_in_each_turn(node: Node) -> list[int]:
-    """Until no connection is left."""
+async def _closed_per_iteration(node: Node) -> list[int]:
+    """Return the number of connections closed in each iteration, until none is left."""
     gate = node.server.gate
     closed = []
     async with asyncio.timeout(10):
@@ -216,12 +220,12 @@ async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: st
     else:
         for connection in hub.connections:
             connection.deadline = 0.0
-    assert max(await _closed_in_each_turn(node)) <= STEPS_MAX
+    assert max(await _closed_per_iteration(node)) <= STEPS_MAX
 
 
 @pytest.mark.parametrize("resets", [False, True], ids=["closed", "reset"])
 @pytest.mark.parametrize("waits", [False, True], ids=["idle", "blocking"])
-async def test_so_are_those_of_the_full_shell(
+async def test_aiohttp_connections_are_closed_a_batch_at_a_time(
     node: Node, monkeypatch: pytest.MonkeyPatch, waits: bool, resets: bool
 ) -> None:
     monkeypatch.setattr("kvnode.http.server.aiohttp_server.LINGER_S", 0.0)
@@ -237,23 +241,23 @@ async def test_so_are_those_of_the_full_shell(
         linger = struct.pack("ii", resets, 0)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
         writer.close()
-    assert max(await _closed_in_each_turn(node)) <= ENDINGS_MAX
+    assert max(await _closed_per_iteration(node)) <= ENDINGS_MAX
     await _until(lambda: not gate.parked and not gate.requests)
 
 
 @pytest.fixture(params=["/v1/status/leader", "/v1/kv/a"])
-async def asking(request: pytest.FixtureRequest, start: Start) -> tuple[Node, bytes]:
-    """A node, and a request that it answers with 200: one for each shell."""
+async def node_and_request(request: pytest.FixtureRequest, start: Start) -> tuple[Node, bytes]:
+    """A node, and a request that succeeds on it: one for the fast path and one for the aiohttp server."""
     node = await start()
     await node.wire("PUT", "/v1/kv/a", "v")
     return node, f"GET {request.param} HTTP/1.1\r\nHost: h\r\n\r\n".encode()
 
 
-async def test_a_crowd_is_answered_a_part_in_each_turn_and_a_probe_comes_first(
-    asking: tuple[Node, bytes],
+async def test_request_burst_is_served_across_iterations_and_probes_go_first(
+    node_and_request: tuple[Node, bytes],
 ) -> None:
-    """In both shells, and without a warning: nobody has asked before."""
-    node, get = asking
+    """This holds on both paths, even if the burst is the node's first traffic."""
+    node, get = node_and_request
     count, observed = 3 * STEPS_MAX, []
     clients = [await node.connect() for _ in range(count + 1)]
     await _until(lambda: node.server.gate.connections > count + 1)
@@ -270,16 +274,16 @@ async def test_a_crowd_is_answered_a_part_in_each_turn_and_a_probe_comes_first(
     assert next(done for done, probe in observed if probe) < STEPS_MAX
 
 
-async def test_a_request_that_waits_is_answered_when_its_client_closes_its_side(
-    asking: tuple[Node, bytes],
+async def test_waiting_request_is_served_after_its_client_half_closes(
+    node_and_request: tuple[Node, bytes],
 ) -> None:
-    """Also one with which the connection goes back to the lean shell."""
-    node, get = asking
+    """This includes a request that moves the connection back to the fast path."""
+    node, get = node_and_request
     reader, writer = await node.connect()
     async with asyncio.timeout(10):
         writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: h\r\n\r\n")
         await read_answer(reader)
-        node.server._app.arrivals.is_due = True  # and its turn never comes
+        node.server._app.arrivals.is_due = True  # so that its batch never runs
         writer.write(get)
         writer.write_eof()
         assert (await read_answer(reader)).status == 200
