@@ -51,8 +51,8 @@ def test_flags_may_be_written_with_underscores() -> None:
     [
         ("--node-name=a\nb", "'a\\nb' has a line end"),
         ("--node-name=a\u200bb", "invisible character"),
-        ("--advertise=http://h:8300", "no URL: 'http://h:8300'"),
-        ("--advertise=h:port", "the port is wrong: 'h:port'"),
+        ("--advertise=http://h:8300", "instead of a URL: 'http://h:8300'"),
+        ("--advertise=h:port", "the port is invalid: 'h:port'"),
         ("--retry-join=10.0.0.300", "neither a host name nor an IP: '10.0.0.300'"),
         ("--retry-join=a;b", "neither a host name nor an IP: 'a;b'"),
         ("--dns-servers=h/1", "neither a host name nor an IP"),

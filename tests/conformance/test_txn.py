@@ -438,7 +438,7 @@ async def test_bom_and_utf16_are_accepted_but_other_encodings_are_not(txn: Txn) 
         assert (await txn.kv.entry("ä"))["Value"] == "MQ=="
         await txn.kv.delete("ä")
     refused = await txn.kv.wire("PUT", "/v1/txn", body.encode("cp1252"))
-    assert (refused.status, "Failed to parse body: no UTF-8 text at byte" in refused.text) == (
+    assert (refused.status, "Failed to parse body: invalid UTF-8 at byte" in refused.text) == (
         400,
         True,
     )

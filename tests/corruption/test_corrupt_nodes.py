@@ -172,7 +172,7 @@ async def test_a_damaged_node_is_healed_from_its_peers(tmp_path: Path, damage) -
         victim.start()
         await whole_again(made, victim, old_id)
         why = (victim.data / "set-aside-damaged" / "DAMAGED").read_text()
-        assert damage is not lose_log_end or "synced data are missing" in why, why
+        assert damage is not lose_log_end or "synced data is missing" in why, why
         assert (victim.data / "set-aside-damaged" / "raft").is_dir()
         check_kept(writers, await made.dump(victim, "w/"))
         await digests_equal(made, nobody_else=True)

@@ -78,7 +78,7 @@ def test_damage_that_comes_back_is_not_set_aside_again() -> None:
     disk = filled()
     set_damaged_aside(disk, "/d", "once")
     open_identity(disk, "/d", "n-0", lambda: "id-2")
-    with pytest.raises(DiskFailed, match="damaged twice"):
+    with pytest.raises(DiskFailed, match="corrupted twice"):
         set_damaged_aside(disk, "/d", "twice")
     assert disk.exists("/d/identity.json")
 

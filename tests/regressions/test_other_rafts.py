@@ -18,7 +18,7 @@ The deep tests of each law stand beside the code, as listed; a test below makes 
 - two votes in one term, around a restart (raftos)
     tests/raft/test_paper.py::test_3_8_a_vote_survives_a_restart
     tests/raft/test_election.py::test_one_vote_per_term_and_the_same_again
-    tests/disk/test_hard_state.py::test_a_term_never_falls_and_a_vote_is_never_changed
+    tests/disk/test_hard_state.py::test_term_never_decreases_and_vote_never_changes
     tests/replica/test_replica.py::test_vote_is_sent_only_after_it_is_durable
 - an old leader with a longer log breaks the new one, or stays apart (raftos)
     tests/raft/test_paper.py::test_5_3_figure_7_each_follower_is_brought_into_line

@@ -100,7 +100,7 @@ def test_a_value_is_empty_only_where_the_document_says_so() -> None:
 def test_an_import_that_does_not_fit_together_is_refused() -> None:
     with pytest.raises(ValueError, match="more than one"):
         parse(b"[][]")
-    with pytest.raises(ValueError, match="no UTF-8 text at byte 9"):
+    with pytest.raises(ValueError, match="invalid UTF-8 at byte 9"):
         parse(b'[{"key":"\xe9","value":""}]')
 
 
