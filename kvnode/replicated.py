@@ -1,12 +1,12 @@
-"""Values that programs share, in the manner of raftos: variables, dictionaries, lists, and who leads.
+"""Replicated variables, lists and dictionaries, and leader election callbacks, in the style of raftos.
 
     async with KvnodeClient("http://localhost:8500") as client:
         settings = Replicated(client, "settings", {"limit": 10})
         await settings.set({"limit": 20})
         print(await settings.get())
 
-Every value is JSON in a key of the cluster. A read returns the newest value, and changes that several
-programs make at a time are made one after the other.
+Every value is stored as JSON in a key. Reads are linearizable, and concurrent changes from several
+programs are applied one after another.
 """
 
 from __future__ import annotations
@@ -22,65 +22,65 @@ from kvnode.errors import LockLost, NotNow
 T = TypeVar("T")
 
 _PAUSE_S: Final = 1.0
-"""Before the next candidature, when the cluster could not be reached."""
+"""The delay before campaigning again after the lock was lost or the cluster was unreachable."""
 
 
 class Replicated(Generic[T]):
-    """One value."""
+    """A JSON value that is stored in one key."""
 
     def __init__(self, client: KvnodeClient, name: str, default: T) -> None:
-        """``name`` is the key; ``default`` is the value while there is none."""
+        """Use the key ``name``. ``default`` is the value while the key does not exist."""
         self._client = client
         self._name = name
         self._default = default
 
     async def get(self) -> T:
-        """Return the value."""
+        """Return the current value."""
         return self._read(await self._client.get(self._name))
 
     async def set(self, value: T) -> None:
         """Replace the value."""
-        await self._client.put(self._name, _written(value))
+        await self._client.put(self._name, _to_json(value))
 
     async def change(self, function: Callable[[T], T]) -> T:
-        """Replace the value by what a function makes of it; return that.
+        """Atomically replace the value with ``function(value)``, and return the new value.
 
-        The function is called again when somebody else was faster, so it should do nothing else.
+        After a concurrent change the function is called again, so it should have no side effects.
         """
         while True:
             pair = await self._client.get(self._name)
             value = function(self._read(pair))
             index = 0 if pair is None else pair.modify_index
-            if await self._client.put(self._name, _written(value), cas=index):
+            if await self._client.put(self._name, _to_json(value), cas=index):
                 return value
 
     def _read(self, pair: KVPair | None) -> T:
-        # The default is copied, too: whoever gets it may change it.
-        value: T = json.loads(_written(self._default) if pair is None else pair.value)
+        # Copy the default too, because the caller may modify it.
+        value: T = json.loads(_to_json(self._default) if pair is None else pair.value)
         return value
 
 
 class ReplicatedList(Replicated[list[T]]):
-    """A list in one key, so it must fit into a value (512 KiB)."""
+    """A list that is stored in one key, so it must fit the value size limit (512 KiB by default)."""
 
     def __init__(self, client: KvnodeClient, name: str) -> None:
-        """``name`` is the key."""
+        """Use the key ``name``. The list is empty while the key does not exist."""
         super().__init__(client, name, [])
 
     async def append(self, item: T) -> None:
-        """Add an item at the end."""
+        """Atomically append an item."""
         await self.extend([item])
 
     async def extend(self, items: Iterable[T]) -> None:
-        """Add items at the end."""
+        """Atomically append several items."""
         added = [*items]
         await self.change(lambda present: present + added)
 
     async def pop(self, place: int = -1) -> T:
-        """Remove an item and return it; nobody else gets the same one.
+        """Atomically remove and return the item at index ``place``. No other client gets the same item.
 
         Raises:
-            IndexError: There is none.
+            IndexError: The list is empty, or the index is out of range.
         """
         taken: list[T] = []
 
@@ -93,35 +93,35 @@ class ReplicatedList(Replicated[list[T]]):
 
 
 class ReplicatedDict(Generic[T]):
-    """A dictionary with a key of the cluster for each entry, below ``<name>/``."""
+    """A dictionary that stores each entry in its own key under ``<name>/``."""
 
     def __init__(self, client: KvnodeClient, name: str) -> None:
-        """Nothing is read yet."""
+        """Use the keys under ``<name>/``. No request is sent."""
         self._client = client
         self._prefix = name.rstrip("/") + "/"
 
     async def get(self, key: str, default: T | None = None) -> T | None:
-        """Return an entry."""
+        """Return an entry's value, or ``default`` if it does not exist."""
         pair = await self._client.get(self._prefix + key)
         return default if pair is None else json.loads(pair.value)
 
     async def set(self, key: str, value: T) -> None:
         """Replace or add an entry."""
-        await self._client.put(self._prefix + key, _written(value))
+        await self._client.put(self._prefix + key, _to_json(value))
 
     async def update(self, entries: Mapping[str, T]) -> None:
-        """Replace or add entries in one step: at most as many as fit into a transaction, 128."""
+        """Atomically add or replace entries. They must fit one transaction (128 operations by default)."""
         transaction = self._client.transaction()
         for key, value in entries.items():
-            transaction.put(self._prefix + key, _written(value))
+            transaction.put(self._prefix + key, _to_json(value))
         await transaction.commit()
 
     async def delete(self, key: str) -> None:
-        """Remove an entry, if there is one."""
+        """Remove an entry if it exists."""
         await self._client.delete(self._prefix + key)
 
     async def copy(self) -> dict[str, T]:
-        """Return all entries, as they were at one moment."""
+        """Return a point-in-time copy of all entries."""
         pairs = await self._client.list(self._prefix)
         return {pair.key.removeprefix(self._prefix): json.loads(pair.value) for pair in pairs}
 
@@ -135,34 +135,38 @@ async def take_part(
     on_follower: Callable[[], object] = lambda: None,
     on_change: Callable[[str], object] = lambda _leader: None,
 ) -> None:
-    """Stand for an election again and again, until this task is cancelled.
+    """Campaign in a leader election repeatedly, until this task is cancelled.
 
     Args:
-        client: Of the cluster that decides.
-        name: What is led.
-        candidate: Who this program is.
-        on_leader: Called when this program begins to lead.
-        on_follower: Called when it does not lead any more.
-        on_change: Called with who leads, now and whenever that changes; an empty text while nobody does.
+        client: The client.
+        name: The name of the election.
+        candidate: The name under which this program campaigns.
+        on_leader: Called when this program becomes the leader.
+        on_follower: Called when it stops being the leader.
+        on_change: Called with the current leader's name, and then with each new one. An empty string
+            means that there is no leader.
     """
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(_tell(client, name, on_change))
+        tasks.create_task(_report_leaders(client, name, on_change))
         while True:
             try:
                 async with client.election(name, candidate):
                     on_leader()
                     try:
-                        await asyncio.Event().wait()  # until it is interrupted
+                        # until the lock is lost or the task is cancelled
+                        await asyncio.Event().wait()
                     finally:
                         on_follower()
             except (LockLost, NotNow):
                 await asyncio.sleep(_PAUSE_S)
 
 
-async def _tell(client: KvnodeClient, name: str, on_change: Callable[[str], object]) -> None:
+async def _report_leaders(
+    client: KvnodeClient, name: str, on_change: Callable[[str], object]
+) -> None:
     async for leader in client.watch_election(name):
         on_change(leader)
 
 
-def _written(value: Any) -> str:
+def _to_json(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))

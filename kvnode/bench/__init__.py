@@ -1,15 +1,14 @@
-"""The load generator of ``kvnode bench``: requests in a given mix, at a rate or as fast as they are answered.
+"""The load generator of ``kvnode bench``. It sends a mix of requests, at a fixed rate or as fast as
+possible.
 
-It does not use ``kvnode.client``: a generator that costs more than the server would measure itself. Each
-connection has one request under way.
+It does not use ``kvnode.client``, because a generator that costs more than the server would measure
+itself. Each connection has one request in flight.
 
-What makes its figures believable:
-
-- With a rate, a request's time counts from when it was due, not from when a connection was free at last: a
-  server that stalls is charged for every request that waited (no coordinated omission).
-- Each connection has keys of its own, and every value says which write it was. So it is known which values a
-  key may hold after the load, and all keys are read back (``--verify``): an acknowledged write that is lost
-  is found, also when nodes were killed meanwhile.
-- Outcomes are kept apart: *refused* (the server says that nothing happened), *unknown* (no answer, or one
-  that does not say), *failed* (wrong request).
+- With a fixed rate, latency is measured from when a request was due, not from when a connection became
+  free. A stalled server is charged for every delayed request, so there is no coordinated omission.
+- Each connection writes its own keys, and every value identifies its write. The permitted final values
+  of each key are therefore known, and ``--verify`` finds a lost acknowledged write even if nodes were
+  killed during the run.
+- Unsuccessful requests are counted separately: *refused* (the server reports that nothing happened),
+  *unknown* (no response, or an inconclusive one) and *failed* (an invalid request).
 """

@@ -1,4 +1,4 @@
-"""One HTTP connection of a load, with one request under way."""
+"""One HTTP connection of a benchmark, with one request in flight."""
 
 from __future__ import annotations
 
@@ -12,45 +12,45 @@ from kvnode.bench.plan import Plan
 from kvnode.bench.results import Results
 
 _RETRY_S: Final = 0.1
-"""Before a connection that broke is opened again, and after a refusal; longer after each failure in a row."""
+"""The delay before reconnecting. It grows with each consecutive failure."""
 _RETRY_MAX_S: Final = 1.0
 _BODY_KEPT: Final = 512
 
 
 class Answer(NamedTuple):
-    """What a node said."""
+    """An HTTP response."""
 
     status: int
-    """0: no answer, since the connection broke or the time was over."""
+    """The status code, or 0 if the connection broke or the request timed out."""
     body: bytes
-    """Its beginning."""
+    """The beginning of the body."""
     retry_later: bool
-    """It has a Retry-After."""
+    """Whether the response has a Retry-After header."""
 
 
-_NO_ANSWER: Final = Answer(0, b"", retry_later=False)
+_NO_RESPONSE: Final = Answer(0, b"", retry_later=False)
 
 
 class Connection(asyncio.Protocol):
-    """Connects to one of the plan's addresses, and to the next when that breaks.
+    """A connection to one of the plan's addresses, which fails over to the next address when it breaks.
 
-    Await ``is_open`` before each ``ask``; ``close`` at the end.
+    Await ``is_open`` before each ``ask``, and call ``close`` at the end.
     """
 
     def __init__(self, plan: Plan, results: Results, number: int) -> None:
-        """Connect nowhere yet; ``number`` says with which address to begin."""
+        """Prepare without connecting. ``number`` selects the first address."""
         self._plan = plan
         self._results = results
         self._target = number
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
-        self._answer: asyncio.Future[Answer] | None = None
+        self._response: asyncio.Future[Answer] | None = None
         self._failures = 0
-        """In a row."""
+        """The number of consecutive failures."""
         self._closed = False
 
     async def is_open(self) -> bool:
-        """Open the connection if it is not. False: that failed; call again to try the next address."""
+        """Connect if necessary. Return False on failure; the next call tries the next address."""
         if self._transport is not None:
             return True
         if self._failures:
@@ -66,23 +66,23 @@ class Connection(asyncio.Protocol):
                     ssl=self._plan.ssl if secure else None,
                     server_hostname=(self._plan.server_name or address.host) if secure else None,
                 )
-        except OSError as error:  # a time-out is one, too
+        except OSError as error:  # includes TimeoutError
             self._failed(error.strerror or "cannot connect")
         return self._transport is not None
 
     async def ask(self, method: str, path: str, body: bytes | None = None) -> Answer:
-        """Send a request and wait for its answer, at most the plan's ``timeout_s``."""
+        """Send a request and wait for its response, for at most the plan's ``timeout_s``."""
         assert self._transport is not None, "is_open comes first"
-        self._answer = self._loop.create_future()
+        self._response = self._loop.create_future()
         self._transport.write(self._head(method, path, body) + (body or b""))
         timer = self._loop.call_later(self._plan.timeout_s, self._transport.abort)
         try:
-            return await self._answer
+            return await self._response
         finally:
             timer.cancel()
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._closed = True
         if self._transport is not None:
             self._transport.abort()
@@ -100,7 +100,7 @@ class Connection(asyncio.Protocol):
         return (head + "\r\n").encode()
 
     def _failed(self, reason: str) -> None:
-        """Go on at the next address."""
+        """Record a failure and switch to the next address."""
         self._results.connections_lost += 1
         self._results.note_reason(f"{self._address.authority}: {reason}")
         self._target += 1
@@ -109,14 +109,14 @@ class Connection(asyncio.Protocol):
     # -- called by asyncio ----------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin with an empty parser."""
+        """Start with a new parser."""
         self._transport = cast("asyncio.Transport", transport)
         self._failures = 0
         self._parser = httptools.HttpResponseParser(self)
-        self._begin_answer()
+        self._reset_response()
 
     def data_received(self, data: bytes) -> None:
-        """Parse what arrived; the parser calls ``on_…``."""
+        """Feed the parser, which calls the ``on_…`` methods."""
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
@@ -125,36 +125,36 @@ class Connection(asyncio.Protocol):
                 self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell whoever waits that no answer will come."""
+        """Fail the pending request."""
         self._transport = None
         if not self._closed:
             self._failed("the connection broke")
-        self._finish(_NO_ANSWER)
+        self._finish(_NO_RESPONSE)
 
     # -- called by httptools --------------------------------------------------------------------------
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Keep the two headers that matter."""
+        """Record the node's name and the presence of Retry-After."""
         if len(name) == 13 and name.lower() == b"x-kvnode-node":
             self._results.nodes[value.decode("latin-1")] += 1
         elif len(name) == 11 and name.lower() == b"retry-after":
             self._retry_later = True
 
     def on_body(self, body: bytes) -> None:
-        """Keep the beginning."""
+        """Buffer the beginning of the body."""
         if len(self._body) < _BODY_KEPT:
             self._body += body[:_BODY_KEPT]
 
     def on_message_complete(self) -> None:
-        """Hand the answer over."""
-        answer = Answer(self._parser.get_status_code(), self._body, self._retry_later)
-        self._begin_answer()
-        self._finish(answer)
+        """Complete the pending request."""
+        response = Answer(self._parser.get_status_code(), self._body, self._retry_later)
+        self._reset_response()
+        self._finish(response)
 
-    def _begin_answer(self) -> None:
+    def _reset_response(self) -> None:
         self._body = b""
         self._retry_later = False
 
-    def _finish(self, answer: Answer) -> None:
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_result(answer)
+    def _finish(self, response: Answer) -> None:
+        if self._response is not None and not self._response.done():
+            self._response.set_result(response)

@@ -1,4 +1,4 @@
-"""Times counted in classes of 2 % width: percentiles in bounded memory."""
+"""A latency histogram with buckets that are 2 % wide, for percentiles in constant memory."""
 
 from __future__ import annotations
 
@@ -8,44 +8,46 @@ from typing import Final
 _GROWTH: Final = 1.02
 _LOG: Final = log(_GROWTH)
 _LEAST_S: Final = 1e-6
-_CLASSES: Final = 1200
-"""Up to some five hours."""
+_BUCKETS: Final = 1200
+"""Enough buckets for about five hours."""
 
 
 class Histogram:
-    """Seconds; percentiles are right to 2 %, least, greatest, mean and count exactly."""
+    """A histogram of durations in seconds. Percentiles are accurate to 2 %; min, max, mean and count
+    are exact.
+    """
 
-    __slots__ = ("_classes", "count", "greatest", "least", "total")
+    __slots__ = ("_buckets", "count", "greatest", "least", "total")
 
     def __init__(self) -> None:
-        """Begin empty."""
-        self._classes = [0] * _CLASSES
+        """Create an empty histogram."""
+        self._buckets = [0] * _BUCKETS
         self.count = 0
         self.total = 0.0
         self.least = 0.0
         self.greatest = 0.0
 
     def add(self, seconds: float) -> None:
-        """Count one; what is not above zero counts as the least there is."""
+        """Record a duration. One below a microsecond goes into the first bucket."""
         place = ceil(log(seconds / _LEAST_S) / _LOG) if seconds > _LEAST_S else 0
-        self._classes[min(place, _CLASSES - 1)] += 1
+        self._buckets[min(place, _BUCKETS - 1)] += 1
         self.least = min(self.least, seconds) if self.count else seconds
         self.greatest = max(self.greatest, seconds)
         self.count += 1
         self.total += seconds
 
     def percentile(self, share: float) -> float:
-        """Return a time that ``share`` (0 … 1) of all do not exceed; 0 when there are none."""
+        """Return the duration at quantile ``share`` (0 to 1), or 0 if the histogram is empty."""
         wanted = ceil(share * self.count)
         seen = 0
-        for place, count in enumerate(self._classes):
+        for place, count in enumerate(self._buckets):
             seen += count
             if count and seen >= wanted:
                 return min(_LEAST_S * _GROWTH**place, self.greatest)
         return self.greatest
 
     def document(self) -> dict[str, float]:
-        """Return the usual figures in milliseconds."""
+        """Return the minimum, mean, percentiles and maximum in milliseconds."""
         figures = {
             "min": self.least,
             "mean": self.total / self.count if self.count else 0.0,

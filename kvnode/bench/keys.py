@@ -1,4 +1,4 @@
-"""The keys of a load: which values each may hold after the requests that were made."""
+"""Tracks which values each benchmark key may hold, so that lost writes can be detected."""
 
 from __future__ import annotations
 
@@ -9,32 +9,34 @@ from kvnode.bench.plan import Operation, Outcome, Plan
 
 
 class Lost(NamedTuple):
-    """A key that does not hold what it must."""
+    """A key whose value contradicts the acknowledged writes."""
 
     key: str
     acknowledged: int
-    """Number of the last acknowledged write; 0: none."""
+    """The number of the last acknowledged write, or 0."""
     found: str
-    """What is there, in words."""
+    """A description of the value that was found."""
 
 
 class _Key:
-    """What one key may hold. Written by one connection alone, one request at a time."""
+    """The permitted values of one key. Only one connection writes it, one request at a time."""
 
     __slots__ = ("acknowledged", "maybe")
 
     def __init__(self) -> None:
         self.acknowledged = 0
-        """Number of the last acknowledged put; 0: there is none, or the key was deleted since."""
+        """The number of the last acknowledged put, or 0 if there is none or the key was deleted since."""
         self.maybe: set[int] = set()
-        """Writes of unknown outcome, for ever: one may still be on its way. 0: a delete."""
+        """Writes with an unknown outcome (0 is a delete). They are never removed, because one may apply
+        late.
+        """
 
 
 class Keys:
-    """All keys of a load. Every put has a number, which its value begins with."""
+    """The keys of a benchmark. Every put has a unique number, which is part of its value."""
 
     def __init__(self, plan: Plan) -> None:
-        """Name the keys; nothing is stored yet."""
+        """Generate the names of the keys."""
         self.names = [f"{plan.prefix}{number:08d}" for number in range(plan.keys)]
         self.run_id = f"{random.Random(plan.seed or None).getrandbits(32):08x}"
         self.puts = 0
@@ -42,19 +44,19 @@ class Keys:
         self._keys = [_Key() for _ in range(plan.keys)]
 
     def next_value(self) -> tuple[int, bytes]:
-        """Return a number never used before, and the value that carries it."""
+        """Return a new put number, and a value that contains it."""
         self.puts += 1
         value = f"{self.run_id}-{self.puts}-".encode()
         return self.puts, value.ljust(self._value_bytes, b"v")
 
     def note(self, key: int, operation: Operation, put: int, outcome: Outcome) -> None:
-        """Remember what became of a write.
+        """Record the outcome of a write.
 
         Args:
-            key: Number of the key.
+            key: The number of the key.
             operation: A put or a delete.
-            put: Number of the put; 0 for a delete.
-            outcome: Of the request.
+            put: The number of the put, or 0 for a delete.
+            outcome: The outcome of the request.
         """
         if outcome is Outcome.ANSWERED:
             self._keys[key].acknowledged = put
@@ -62,7 +64,7 @@ class Keys:
             self._keys[key].maybe.add(put)
 
     def check(self, key: int, value: bytes | None) -> Lost | None:
-        """Compare what is stored under a key (None: nothing) with what may be there."""
+        """Return ``Lost`` if a key's stored value (None if it is missing) is not a permitted one."""
         state = self._keys[key]
         run_id, _, rest = (value or b"").partition(b"-")
         digits = rest.partition(b"-")[0]
@@ -71,7 +73,7 @@ class Keys:
         elif run_id == self.run_id.encode() and digits.isdigit():
             put, found = int(digits), f"write {int(digits)}"
         else:
-            put, found = -1, "a value that this load did not write"
+            put, found = -1, "a value that this run did not write"
         if put == state.acknowledged or put in state.maybe:
             return None
         return Lost(self.names[key], state.acknowledged, found)

@@ -1,4 +1,4 @@
-"""The phases of a load: write every key, ask, read everything back, tidy up."""
+"""The phases of a benchmark: write every key, run the load, verify the keys, delete them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvnode.client.failures import is_certainly_not
 from kvnode.errors import PeerUnreachable
 
 _REFUSED_PAUSE_S = 0.1
-"""A node that says "not now" must not be asked again at once by every connection."""
+"""The delay after a response with Retry-After, so that the connections do not all retry immediately."""
 
 _REQUESTS: Final = {
     Operation.PUT: ("PUT", ""),
@@ -32,36 +32,36 @@ _REQUESTS: Final = {
 
 
 class Load:
-    """One run. Call ``fill``, ``run`` and, if wanted, ``verify`` and ``clean``, in this order.
+    """One benchmark run. Call ``fill``, ``run`` and optionally ``verify`` and ``clean``, in this order.
 
     Attributes:
-        results: Figures, while it runs too.
-        keys: What each key may hold.
-        fill_s: How long filling and verifying may take.
+        results: The measurements, which can be read during the run.
+        keys: The permitted values of each key.
+        fill_s: The time limit of ``fill`` and of ``verify``.
     """
 
     def __init__(self, plan: Plan) -> None:
-        """Take a plan; nothing is connected yet."""
+        """Prepare the run without connecting."""
         self.plan = plan
         self.results = Results(plan)
         self.keys = Keys(plan)
         self.fill_s = max(30.0, plan.timeout_s * 3)
 
     async def fill(self) -> None:
-        """Write every key once, so that reads find something. Counts nowhere.
+        """Write every key once, so that reads find a value. These writes are not measured.
 
         Raises:
-            PeerUnreachable: Not all could be written.
+            PeerUnreachable: Some keys could not be written.
         """
-        filled = await self._ask_for_each_key(Operation.PUT)
+        filled = await self._send_for_each_key(Operation.PUT)
         if len(filled) < self.plan.keys:
             raise PeerUnreachable(
                 f"only {len(filled)} of {self.plan.keys} keys could be written before the load: "
-                f"{self.results.summarize_reasons() or 'no node answered'}"
+                f"{self.results.summarize_reasons() or 'no node responded'}"
             )
 
     async def run(self) -> None:
-        """Ask for ``duration_s``, then wait for the answers under way, at most ``timeout_s``."""
+        """Send requests for ``duration_s``, then wait up to ``timeout_s`` for those in flight."""
         began = monotonic()
         end = began + self.plan.duration_s
         self.results.begin(began)
@@ -69,25 +69,25 @@ class Load:
         self.results.end(min(monotonic(), end))
 
     async def verify(self) -> list[Lost]:
-        """Read every key, and return those that hold what they must not.
+        """Read every key, and return those whose value is not permitted.
 
         Raises:
-            PeerUnreachable: Some could not be read at all, so that nothing can be said.
+            PeerUnreachable: Some keys could not be read, so the verification is inconclusive.
         """
-        found = await self._ask_for_each_key(Operation.GET)
+        found = await self._send_for_each_key(Operation.GET)
         if len(found) < self.plan.keys:
             raise PeerUnreachable(
                 f"{self.plan.keys - len(found)} keys could not be read back: "
                 f"{self.results.summarize_reasons()}"
             )
         checked = (
-            self.keys.check(key, answer.body if answer.status == 200 else None)
-            for key, answer in sorted(found.items())
+            self.keys.check(key, response.body if response.status == 200 else None)
+            for key, response in sorted(found.items())
         )
         return [lost for lost in checked if lost is not None]
 
     async def clean(self) -> None:
-        """Delete the load's keys in one request; try each node, and one of them twice."""
+        """Delete the benchmark's keys in one request. Each address is tried, and the first one twice."""
         path = f"{_path(self.plan.prefix)}?recurse"
         with closing(Connection(self.plan, self.results, 0)) as connection:
             for _ in range(len(self.plan.addresses) + 1):
@@ -110,24 +110,24 @@ class Load:
         """Return the keys that only this connection writes."""
         return range(number, self.plan.keys, self.plan.connections)
 
-    async def _ask_for_each_key(self, operation: Operation) -> dict[int, Answer]:
-        """Ask for every key until it is answered or ``fill_s`` is over; return the answers."""
-        answers: dict[int, Answer] = {}
+    async def _send_for_each_key(self, operation: Operation) -> dict[int, Answer]:
+        """Run an operation on every key, retrying for up to ``fill_s``. Return the successful responses."""
+        responses: dict[int, Answer] = {}
         end = monotonic() + self.fill_s
 
         async def work(connection: Connection, number: int) -> None:
             left = list(self._own_keys(number))
             while left and monotonic() < end:
                 if await connection.is_open():
-                    answer, outcome = await self._ask(connection, operation, left[-1])
+                    response, outcome = await self._send(connection, operation, left[-1])
                     if outcome is Outcome.ANSWERED:
-                        answers[left.pop()] = answer
+                        responses[left.pop()] = response
 
         await self._on_each_connection(work)
-        return answers
+        return responses
 
     async def _mix(self, began: float, end: float, connection: Connection, number: int) -> None:
-        """Ask in the plan's mix, at its rate if it has one."""
+        """Send the plan's mix of requests, at its rate if it has one."""
         plan = self.plan
         choices = random.Random(f"{plan.seed}/{number}" if plan.seed else None)
         operations = list(self.results.tallies)
@@ -145,40 +145,40 @@ class Load:
                     continue
                 due, next_due = next_due, next_due + interval
             (operation,) = choices.choices(operations, weights)
-            await self._ask(connection, operation, choices.choice(own), due)
+            await self._send(connection, operation, choices.choice(own), due)
 
-    async def _ask(
+    async def _send(
         self, connection: Connection, operation: Operation, key: int, due: float | None = None
     ) -> tuple[Answer, Outcome]:
-        """Make one request; its figures count if it was ``due`` at a time."""
+        """Send one request. It is measured only if ``due``, its scheduled time, is given."""
         name, put, value = self.keys.names[key], 0, None
         if operation is Operation.PUT:
             put, value = self.keys.next_value()
         elif operation is Operation.LIST:
             name = name[:-1]
         method, query = _REQUESTS[operation]
-        answer = await connection.ask(method, _path(name) + query, value)
-        outcome = _judge(operation, answer)
+        response = await connection.ask(method, _path(name) + query, value)
+        outcome = _classify(operation, response)
         if due is not None:
             self.results.note(operation, outcome, due, monotonic())
         if operation in WRITES:
             self.keys.note(key, operation, put, outcome)
-        if outcome is not Outcome.ANSWERED and answer.status:
-            text = answer.body[:100].decode(errors="replace").strip()
-            self.results.note_reason(f"{answer.status} {text}")
-            if answer.retry_later:
+        if outcome is not Outcome.ANSWERED and response.status:
+            text = response.body[:100].decode(errors="replace").strip()
+            self.results.note_reason(f"{response.status} {text}")
+            if response.retry_later:
                 await asyncio.sleep(_REFUSED_PAUSE_S)
-        return answer, outcome
+        return response, outcome
 
 
 def _path(key: str) -> str:
     return "/v1/kv/" + quote(key, safe="/")
 
 
-def _judge(operation: Operation, answer: Answer) -> Outcome:
-    status = answer.status
+def _classify(operation: Operation, response: Answer) -> Outcome:
+    status = response.status
     if status == 200 or (status == 404 and operation not in WRITES):
         return Outcome.ANSWERED
-    if status in (413, 429) or is_certainly_not(answer.body.decode(errors="replace")):
+    if status in (413, 429) or is_certainly_not(response.body.decode(errors="replace")):
         return Outcome.REFUSED
     return Outcome.FAILED if 400 <= status < 500 else Outcome.UNKNOWN

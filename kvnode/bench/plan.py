@@ -1,4 +1,4 @@
-"""What a load asks: operations, their mix, how fast, of whom; and how a request can end."""
+"""The parameters of a benchmark, and the possible outcomes of a request."""
 
 from __future__ import annotations
 
@@ -14,74 +14,78 @@ from kvnode.errors import BadRequest
 from kvnode.tls.ssl_context import trusting_context
 
 VALUE_BYTES_MIN: Final = 24
-"""A value says which write it was."""
+"""The space that a value needs to identify its write."""
 
 
 class Operation(Enum):
-    """What a request asks."""
+    """The kinds of requests."""
 
     PUT = "put"
     GET = "get"
     STALE = "stale"
-    """A get that any node answers from its own state."""
+    """A get that any node serves from its local state."""
     DELETE = "delete"
     LIST = "list"
-    """The names under the load's prefix that begin with one digit."""
+    """Lists the keys that differ from a given one only in the last digit."""
 
 
 WRITES: Final = frozenset({Operation.PUT, Operation.DELETE})
 
 
 class Outcome(Enum):
-    """What became of a request."""
+    """The outcome of a request."""
 
     ANSWERED = "answered"
     REFUSED = "refused"
-    """The server says that nothing happened."""
+    """The server reports that nothing happened."""
     FAILED = "failed"
-    """The request was wrong."""
+    """The request was invalid."""
     UNKNOWN = "unknown"
-    """No answer, or one that does not say whether it was executed."""
+    """There was no response, or it does not show whether the request took effect."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What to ask."""
+    """The parameters of a benchmark run."""
 
     addresses: Sequence[URL]
     mix: Mapping[Operation, int]
-    """Weights."""
+    """The weight of each operation."""
     connections: int = 32
     duration_s: float = 10.0
     rate: float = 0.0
-    """Requests a second, over all connections; 0: each connection asks again when it was answered."""
+    """Total requests per second. With 0, each connection sends its next request as soon as it has a
+    response.
+    """
     keys: int = 1000
-    """At least ``connections``: each has its own."""
+    """The number of keys. At least ``connections``, because each connection has its own."""
     value_bytes: int = 100
     prefix: str = "kvnode-bench/"
     timeout_s: float = 10.0
     ssl: ssl.SSLContext | None = None
     server_name: str = ""
-    """Name that certificates must be for; empty: the host in the address."""
+    """The name to verify certificates against. Empty means the host in the address."""
     seed: int = 0
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be asked.
+        """Validate the parameters.
 
         Raises:
-            BadRequest: Some bound is not kept.
+            BadRequest: A parameter is out of range.
         """
         if not self.addresses:
             raise BadRequest("no address given")
         if self.ssl is None and any(url.scheme == "https" for url in self.addresses):
             object.__setattr__(self, "ssl", trusting_context())
         if not any(self.mix.values()) or min(self.mix.values()) < 0:
-            raise BadRequest("the mix asks for nothing")
+            raise BadRequest("the mix needs a positive weight, and no negative ones")
         if not 1 <= self.connections <= self.keys:
             raise BadRequest("there must be at least one connection, and a key for each")
         if self.value_bytes < VALUE_BYTES_MIN:
             raise BadRequest(f"a value must have at least {VALUE_BYTES_MIN} bytes")
         if self.duration_s <= 0 or self.rate < 0 or self.timeout_s <= 0:
-            raise BadRequest("times must be above zero, and a rate not below")
+            raise BadRequest(
+                "the duration and timeout must be positive, and the rate must not be negative"
+            )
         if not self.prefix or self.prefix.startswith("/"):
-            raise BadRequest("the prefix must not be empty, nor begin with a slash")
+            raise BadRequest("the prefix must not be empty or begin with a slash")

@@ -1,4 +1,4 @@
-"""The figures of a load: counted while it runs, reported at its end."""
+"""Collects and reports the measurements of a benchmark."""
 
 from __future__ import annotations
 
@@ -15,30 +15,30 @@ _REASONS_MAX = 20
 
 @dataclass(slots=True)
 class Tally:
-    """What became of the requests of one kind."""
+    """The measurements of one kind of operation."""
 
     times: Histogram = field(default_factory=Histogram)
-    """Seconds from due to answered."""
+    """The latencies in seconds, from a request's scheduled time to its response."""
     unanswered: Counter[Outcome] = field(default_factory=Counter)
 
     @property
     def answered(self) -> int:
-        """Requests that were answered as asked."""
+        """The number of successful requests."""
         return self.times.count
 
 
 class Results:
-    """What came of a load, readable at any time.
+    """The measurements of a run, which can be read at any time.
 
     Attributes:
-        tallies: By operation.
-        nodes: How many answers each node gave, by X-Kvnode-Node.
+        tallies: The measurements of each operation.
+        nodes: The number of responses from each node, by X-Kvnode-Node.
         connections_lost: How often a connection broke or could not be opened.
-        reasons: What each kind of failure said, and how often.
+        reasons: The number of failures, by message.
     """
 
     def __init__(self, plan: Plan) -> None:
-        """Begin at zero."""
+        """Create empty results."""
         self.tallies = {op: Tally() for op, weight in plan.mix.items() if weight}
         self.nodes: Counter[str] = Counter()
         self.reasons: Counter[str] = Counter()
@@ -48,18 +48,18 @@ class Results:
         self._longest_gap_s = 0.0
 
     def begin(self, now: float) -> None:
-        """The load starts; what filling it in advance counted is forgotten."""
+        """Start the measurement, and discard the counts of the fill phase."""
         self._began = self._acknowledged_at = now
         self.nodes.clear()
         self.connections_lost = 0
 
     def end(self, now: float) -> None:
-        """The load is over."""
+        """Stop the measurement."""
         self._ended = now
         self._note_gap(now)
 
     def note(self, operation: Operation, outcome: Outcome, due: float, now: float) -> None:
-        """Count a request that was due at a time and has its outcome now."""
+        """Record a request that was scheduled at ``due`` and completed at ``now``."""
         tally = self.tallies[operation]
         if outcome is not Outcome.ANSWERED:
             tally.unanswered[outcome] += 1
@@ -74,26 +74,26 @@ class Results:
         self._longest_gap_s = max(self._longest_gap_s, end - self._acknowledged_at)
 
     def note_reason(self, reason: str) -> None:
-        """Something failed."""
+        """Count a failure message. Only a limited number of distinct messages is retained."""
         if reason in self.reasons or len(self.reasons) < _REASONS_MAX:
             self.reasons[reason] += 1
 
     @property
     def seconds(self) -> float:
-        """How long the load took, or has taken until now."""
+        """The duration of the run so far."""
         return (self._ended or monotonic()) - self._began if self._began else 0.0
 
     @property
     def answered(self) -> int:
-        """Requests that were answered as asked."""
+        """The number of successful requests."""
         return sum(tally.answered for tally in self.tallies.values())
 
     def summarize_reasons(self) -> str:
-        """Return what the failures said, the most frequent first."""
+        """Return the three most frequent failure messages."""
         return "; ".join(f"{reason} ({count})" for reason, count in self.reasons.most_common(3))
 
     def document(self) -> dict[str, Any]:
-        """Return the figures as one JSON document. Times are in milliseconds."""
+        """Return the results as a JSON document. Latencies are in milliseconds."""
         seconds, plan = self.seconds, self._plan
         has_writes = any(op in WRITES for op in self.tallies)
         return {

@@ -1,24 +1,24 @@
-"""The command line: ``kvnode agent | dev | kv | members | operator | tls | version``.
+"""The ``kvnode`` command line.
 
-Results go to stdout, messages to stderr, so every command works in a pipe. ``--output json`` gives one JSON
-document per command. Exit codes: 0 success; 1 not found, refused or unreachable; 2 wrong usage; 3 a
-restore that skipped records.
+Results go to stdout and messages to stderr, so every command works in a pipe. ``--output json`` prints
+one JSON document per command. The exit code is 0 for success, 1 for not found, rejected or unreachable,
+2 for a usage error, and 3 for a restore that skipped records.
 
-- ``main.py`` runs a command and turns errors into exit codes; ``loader.py`` finds the command by its name and
-  imports no other; ``commands.py`` has them all.
-- ``arguments.py`` tells options from arguments, in every order that people and Consul's scripts use;
-  ``durations.py`` and ``inputs.py`` parse what is given, ``output.py`` and ``streams.py`` write.
-- ``agent_command.py`` reads the flags of ``kvnode agent``. They are Consul's too, single dashes included,
-  which typer cannot parse, so ``kvnode.config`` has a parser for them.
-- ``dev.py`` and ``supervisor.py`` run a whole cluster on this machine.
-- ``tls.py`` makes certificates.
-- ``transfer.py``, ``sync.py``, ``render.py`` and ``restarting.py`` bring configuration into the store and to
-  programs; ``bulk.py`` writes many keys, ``following.py`` waits for changes.
-- The other files are clients of a running node, over ``kvnode.client``; ``cluster.py`` has the options that
-  they share.
+- ``main.py`` runs a command and turns errors into exit codes. ``loader.py`` imports only that command.
+- ``commands/`` has one module per command or group. Most are clients of a running node through
+  ``kvnode.client``, and share the options in ``connection.py``.
+- ``fast_start/`` runs the most common commands without importing typer.
+- ``children/`` starts and supervises child processes, for ``dev``, ``lock``, ``exec`` and others.
+- ``arguments.py`` separates options from arguments, in typer's style and in Consul's. ``durations.py``
+  and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write output.
+- ``bulk.py`` writes many keys, ``key_watcher.py`` waits for changes, and ``object_store.py`` talks to
+  S3.
+- ``documentation.py`` generates the reference page.
+
+``kvnode agent`` does not use typer: ``kvnode.config`` parses its flags.
 
 Invariants:
 
-- Only processes that were started here are ever ended here.
-- Only this package prints; everything below it logs.
+- A command terminates only processes that it started.
+- Only this package prints; the packages below it log.
 """

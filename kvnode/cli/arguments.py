@@ -1,13 +1,13 @@
-"""Puts the words of a command line into the order that typer needs.
+"""Reorders the words of a command line for typer.
 
-Typer gets the options first, each with its value as a separate word, then ``--``, then the arguments. So a
-value is never mistaken for an option, whatever it begins with, and people may write in any usual order:
+Typer gets the options first, each with its value as a separate word, then ``--``, then the arguments. A
+value is therefore never mistaken for an option, and users can write a command in any common style:
 
-- Consul's single dashes (``-http-addr=…``, ``-n=2``, ``-stale=true``) mean the same as two;
-- options may follow the arguments, except where those are another program's command line;
-- what follows ``--`` is an argument.
+- Consul's single dashes (``-http-addr=…``, ``-n=2``, ``-stale=true``) are equivalent to double dashes.
+- Options may follow the arguments, unless the arguments are another program's command line.
+- Everything after ``--`` is an argument.
 
-No word is repeated in an error unless it looks like an option's name: it may be a secret.
+An error quotes a word only if it looks like an option name, because any other word may be a secret.
 """
 
 from __future__ import annotations
@@ -26,46 +26,48 @@ from kvnode.cli.suggestions import command_like, option_like
 from kvnode.errors import KvnodeError
 
 _NAME = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]{0,40}")
-_HINT: Final = "an argument that begins with a dash goes behind --"
-_COMMAND_FIRST: Final = "options go behind the command: kvnode kv get --http-addr … app/db"
-_TRUTHS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+_HINT: Final = "put -- before an argument that begins with a dash"
+_COMMAND_FIRST: Final = "options go after the command: kvnode kv get --http-addr … app/db"
+_BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 """Values of boolean flags as Go reads them: ``-stale=true``."""
 
 
 class Option(NamedTuple):
-    """What sorting needs to know about an option."""
+    """The properties of an option that ``sort`` needs."""
 
     takes_value: bool
     opposite: str
-    """Name of the option that switches it off; empty: there is none."""
+    """The name of the option that negates this one, or empty."""
 
 
-class WrongArguments(Exception):  # it becomes a usage error
-    """The words cannot be sorted; the text says why."""
+class WrongArguments(Exception):  # reported as a usage error
+    """The command line is invalid. The message gives the reason."""
 
 
 class Sorted(NamedTuple):
-    """The words of one command."""
+    """The words of one command, separated into options and arguments."""
 
     options: list[str]
     arguments: list[str]
     doubtful: str
-    """The option that alone follows the first argument, and may have been meant as a value; else empty."""
+    """An option that is the only word after the first argument, and so may be meant as a value; or
+    empty.
+    """
 
 
 def sort(
     words: Sequence[str], options: Mapping[str, Option], *, mixed: bool, any_text: bool = False
 ) -> Sorted:
-    """Sort the words of one command.
+    """Separate the words of one command into options and arguments.
 
     Args:
-        words: What follows the command's name.
-        options: By each of their names.
-        mixed: Options may follow the first argument.
-        any_text: After the first argument, a word that is no known option is an argument as well.
+        words: The words after the command's name.
+        options: The command's options, under each of their names.
+        mixed: Whether options may follow the first argument.
+        any_text: Whether an unknown option after the first argument counts as an argument.
 
     Raises:
-        WrongArguments: An unknown option, or one without its value.
+        WrongArguments: An option is unknown or lacks its value.
     """
     found: list[str] = []
     arguments: list[str] = []
@@ -91,9 +93,9 @@ def sort(
             doubtful = name
         if option.takes_value:
             if value is None and not rest:
-                raise WrongArguments(f"{name} needs a value; {_HINT}")
+                raise WrongArguments(f"{name} requires a value; {_HINT}")
             found += [name, rest.pop(0) if value is None else value]
-        elif value is None or _truth(name, value):
+        elif value is None or _parse_boolean(name, value):
             found.append(name)
         elif option.opposite:
             found.append(option.opposite)
@@ -114,10 +116,10 @@ def _split(word: str, options: Mapping[str, Option]) -> tuple[str, str | None]:
     return name, None
 
 
-def _truth(name: str, value: str) -> bool:
-    truth = _TRUTHS.get(value.strip().lower())
+def _parse_boolean(name: str, value: str) -> bool:
+    truth = _BOOLEANS.get(value.strip().lower())
     if truth is None:
-        raise WrongArguments(f"{name} is on or off: it takes no value but true and false")
+        raise WrongArguments(f"{name} is a boolean flag: its value must be true or false")
     return truth
 
 
@@ -144,7 +146,7 @@ def _options(command: Any, context: Any) -> dict[str, Option]:
 
 
 class Command(TyperCommand):
-    """A command that accepts options and arguments in any order, and reports errors."""
+    """A command that accepts options and arguments in any order, and turns errors into exit codes."""
 
     any_text = False
     """Whether the last argument may be any text, even one that looks like an option."""
@@ -157,22 +159,28 @@ class Command(TyperCommand):
         number = args[-1].partition("=")[2].lstrip("+-") if args else ""
         is_enough = given.doubtful in self.enough and number.isdecimal()
         if self.any_text and given.doubtful and not is_enough:
-            _refuse(
+            _usage_error(
                 ctx,
-                f"is {given.doubtful} an option, or the value? A value that begins with a dash goes behind "
-                "--, an option before the key; '' is an empty value",
+                f"is {given.doubtful} an option or the value? Put -- before a value that begins "
+                "with a dash, or put the option before the key; '' is an empty value",
             )
         places = [p.nargs for p in self.get_params(ctx) if p.param_type_name == "argument"]
         if -1 not in places and len(given.arguments) > len(places):
-            text = "an argument with spaces needs quotes" if places else "it takes none"
+            text = (
+                "an argument with spaces needs quotes"
+                if places
+                else "this command takes no arguments"
+            )
             if "#" in given.arguments:
-                text = "zsh takes comments behind a command only after setopt interactive_comments"
-            _refuse(ctx, f"{len(given.arguments)} arguments are {len(given.arguments) - len(places)} "
-                    f"too many: {text}")  # fmt: skip
+                text = "zsh allows comments after a command only with setopt interactive_comments"
+            counts = f"got {len(given.arguments)}, expected at most {len(places)}"
+            _usage_error(ctx, f"too many arguments ({counts}): {text}")
         return super().parse_args(ctx, [*given.options, "--", *given.arguments])
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command. An error becomes its text, and exit code 2 when the request was wrong, else 1."""
+        """Run the command. On an error, print it and exit with 2 for an invalid request, and otherwise
+        1.
+        """
         try:
             return super().invoke(ctx)
         except KvnodeError as error:
@@ -183,11 +191,11 @@ class Command(TyperCommand):
         try:
             return sort(args, options, mixed=ctx.allow_interspersed_args, any_text=self.any_text)
         except WrongArguments as error:
-            _refuse(ctx, str(error))
+            _usage_error(ctx, str(error))
 
 
 class Group(TyperGroup):
-    """A group of such commands; options may stand before the command's name."""
+    """A group of ``Command`` objects. The group's own options precede the command's name."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Sort the words, then parse them."""
@@ -195,18 +203,18 @@ class Group(TyperGroup):
         try:
             given = sort(args, options, mixed=False)
         except WrongArguments as error:
-            _refuse(ctx, str(error) if options.keys() - {"--help"} else _COMMAND_FIRST)
+            _usage_error(ctx, str(error) if options.keys() - {"--help"} else _COMMAND_FIRST)
         return super().parse_args(ctx, [*given.options, *given.arguments])
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Find the command; for one that is called otherwise elsewhere, say what it is here."""
+        """Find the command. For a command name from another tool, suggest kvnode's equivalent."""
         words = " ".join((*ctx.command_path.split()[1:], args[0]))
         if args[0] not in self.commands and (meant := command_like(words)):
-            _refuse(ctx, f"there is no kvnode {words}; use {meant}")
+            _usage_error(ctx, f"unknown command: kvnode {words}; use {meant}")
         return super().resolve_command(ctx, args)
 
 
-def _refuse(context: Any, message: str) -> NoReturn:
+def _usage_error(context: Any, message: str) -> NoReturn:
     fail(f"{message} ({context.command_path} --help)", code=2)
 
 

@@ -1,4 +1,4 @@
-"""Writes many keys: in one transaction where they fit, else one after the other."""
+"""Bulk reads and writes. Writes use one transaction if they fit, and separate requests otherwise."""
 
 from __future__ import annotations
 
@@ -15,46 +15,47 @@ from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLa
 from kvnode.formats import Item
 
 AT_A_TIME: Final = 16
-"""Concurrent writes."""
+"""The number of concurrent writes."""
 PAGE: Final = 500
 TXN_OPS_MAX: Final = 128
 TXN_BYTES_MAX: Final = 524_288
-"""What servers take by default, Consul's too."""
+"""The default transaction limits of kvnode and Consul."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What is to be written."""
+    """The changes that an import makes."""
 
     added: Sequence[Item]
     changed: Sequence[Item]
     removed: Sequence[KVPair]
     same: int
-    """Keys that are as they should be."""
+    """The number of keys that are already up to date."""
 
     @property
     def written(self) -> Sequence[Item]:
-        """What is stored."""
+        """The items to write: added and changed ones."""
         return (*self.added, *self.changed)
 
 
 def plan(items: Sequence[Item], present: Sequence[KVPair], *, prune: str | None = None) -> Plan:
-    """Compare what should be with what is there.
+    """Compare the desired keys with the existing ones.
 
     Args:
-        items: What should be.
-        present: At least the pairs of the same keys; with ``prune`` all below that prefix.
-        prune: Remove what begins with this and is not among the items; None: remove nothing.
+        items: The desired keys.
+        present: The existing pairs for those keys. With ``prune``, all pairs under that prefix.
+        prune: A prefix under which keys that are not in ``items`` are removed, or None to remove
+            nothing.
     """
-    there = {pair.key: pair for pair in present}
+    existing = {pair.key: pair for pair in present}
     wanted = {item.key for item in items}
     changed = [
         item
         for item in items
-        if item.key in there
-        and (there[item.key].value, there[item.key].flags) != (item.value, item.flags)
+        if item.key in existing
+        and (existing[item.key].value, existing[item.key].flags) != (item.value, item.flags)
     ]
-    added = [item for item in items if item.key not in there]
+    added = [item for item in items if item.key not in existing]
     return Plan(
         added=added,
         changed=changed,
@@ -68,13 +69,13 @@ def plan(items: Sequence[Item], present: Sequence[KVPair], *, prune: str | None 
 
 
 async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence[KVPair]:
-    """Return all pairs below a prefix, page by page if they are too much for one answer."""
+    """Return all pairs under a prefix, with pagination if they are too large for one response."""
     try:
         return await kv.list(prefix, consistency=mode)
     except BadRequest as error:
         if "list_bytes_max" not in str(error):
             raise
-        say(f"{error}: reading page by page, which is not the state of one moment")
+        say(f"{error}: reading page by page, so the result is not a point-in-time view")
     total = await kv.count(prefix, consistency=mode)
     pairs: list[KVPair] = []
     after: str | None = None
@@ -91,33 +92,35 @@ async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence
 async def write_all(
     kv: KvnodeClient, items: Sequence[Item], removed: Sequence[KVPair] = ()
 ) -> None:
-    """Store items and remove pairs, unless somebody has changed these since they were read.
+    """Store ``items``, and delete the pairs in ``removed`` unless they have changed since they were
+    read.
 
     Raises:
-        KvnodeError: Not all was written. Without a transaction, stderr tells how far it came.
+        KvnodeError: Not everything was written. If no transaction was used, stderr reports the
+            progress.
     """
     if not items and not removed:
         return
-    if await _write_at_once(kv, items, removed):
+    if await _write_atomically(kv, items, removed):
         return
     if len(items) + len(removed) > 1:
-        say("this does not fit one transaction: every key is written by itself")
+        say("too large for one transaction; writing each key separately")
     await _store(kv, items)
     for pair in removed:
         if not await kv.delete(pair.key, cas=pair.modify_index):
-            say(f"{pair.key} was changed meanwhile, and is kept")
+            say(f"{pair.key} was changed concurrently and is kept")
 
 
-async def _write_at_once(
+async def _write_atomically(
     kv: KvnodeClient, items: Sequence[Item], removed: Sequence[KVPair]
 ) -> bool:
-    """Do it in one transaction; False when it does not fit one, and nothing was done."""
+    """Write everything in one transaction. Return False, with nothing written, if it does not fit."""
     # Values are sent in base64.
     size = sum(200 + 2 * len(i.key.encode(errors="replace")) + len(i.value) * 4 // 3 for i in items)
     if len(items) + len(removed) > TXN_OPS_MAX or size > TXN_BYTES_MAX:
         return False
     if any(item.key.startswith("/") or not _is_text(item.key) for item in items):
-        return False  # no JSON names these; a write says what is wrong
+        return False  # JSON cannot carry these keys; a single write reports the problem
     transaction = kv.transaction()
     for item in items:
         transaction.put(item.key, item.value, flags=item.flags)
@@ -150,7 +153,7 @@ async def _store(kv: KvnodeClient, items: Sequence[Item]) -> None:
                 await kv.put(item.key, item.value, flags=item.flags)
             except KvnodeError as error:
                 fate = "may have been, too" if is_outcome_unknown(error) else "was not"
-                # Others are being written at this moment.
+                # "At least", because other writes are still in flight.
                 say(f"at least {stored} of {len(items)} keys were imported; {item.key} {fate}")
                 raise
             stored += 1

@@ -1,7 +1,7 @@
-"""The cluster that a command asks, and the options for it, declared once.
+"""The connection options that all client commands share.
 
-A command with a parameter ``cluster: Cluster`` gets ``--http-addr``, ``--timeout`` and the options for TLS
-in its place. Options and environment variables mean what they mean to Consul's command line.
+A command with a parameter ``cluster: Cluster`` gets ``--http-addr``, ``--timeout`` and the TLS and ACL
+options in its place. The options and environment variables have the same meaning as in Consul's CLI.
 """
 
 from __future__ import annotations
@@ -24,29 +24,32 @@ from kvnode.text.decoding import decode_text, trim
 T = TypeVar("T")
 
 WholeTimeout = Annotated[
-    float, duration_option("--timeout", least=0.1, help="For all of it: 90, 10m.")
+    float,
+    duration_option(
+        "--timeout", least=0.1, help="Timeout for the whole command, such as 90 or 10m."
+    ),
 ]
-"""For commands that make several requests, or long ones."""
+"""The ``--timeout`` of commands that make several requests, or long ones."""
 
 _FALSE = frozenset({"0", "f", "false", "no", "off"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """Whom to ask, and how."""
+    """The addresses and credentials for connecting to a cluster."""
 
     addresses: list[str]
     timeout_s: float
     tls: ClientTls
     token: str = ""
-    """The secret of an access token."""
+    """The secret of an ACL token."""
     auth_method: str = ""
-    """Without one, log in by this auth method."""
+    """The auth method to log in with if there is no token."""
     auth_token_file: str = ""
-    """With what; empty: the token of the pod's service account."""
+    """The file with the bearer token for the login. Empty means the pod's service account token."""
 
     def client(self, *, patient: bool = True) -> KvnodeClient:
-        """Return a client; for ``patient`` see there."""
+        """Return a client. See ``KvnodeClient`` for ``patient``."""
         client = KvnodeClient(
             self.addresses,
             timeout_s=self.timeout_s,
@@ -60,7 +63,7 @@ class Cluster:
         return client
 
     def ask(self, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]) -> T:
-        """Run requests, and return their result."""
+        """Run ``call`` with a new client in a new event loop, and return its result."""
 
         async def run() -> T:
             async with self.client(patient=False) as client:
@@ -70,7 +73,7 @@ class Cluster:
 
 
 async def ask_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
-    """Return the JSON object that a route answers; asking again must change nothing."""
+    """Send an idempotent request and return the JSON object in its response."""
     return parse_object((await kv.requester.ask(method, path, safe=True)).body)
 
 
@@ -85,7 +88,8 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
             "--http-addr",
             "KVNODE_HTTP_ADDR",
             "CONSUL_HTTP_ADDR",
-            help="Node to ask, http://… or https://…; several, separated by commas, are tried in turn.",
+            help="Address of a node, as http://… or https://…. Several, separated by commas, are "
+            "tried in order.",
             panel=None,
         ),
         "http://127.0.0.1:8500",
@@ -94,7 +98,9 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
         Annotated[
             float,
             duration_option(
-                "--timeout", least=0.1, help="How long to wait for an answer, in all: 30, 1m30s."
+                "--timeout",
+                least=0.1,
+                help="Timeout for a request including its retries, such as 30 or 1m30s.",
             ),
         ],
         30.0,
@@ -105,7 +111,7 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
             "KVNODE_CACERT",
             "CONSUL_CACERT",
             "KVNODE_TLS_CA_FILE",
-            help="CA that the server's certificate must lead to, PEM. Not given: the system's.",
+            help="CA certificate (PEM) for verifying the server. Default: the system's CAs.",
         ),
         "",
     ),
@@ -114,12 +120,17 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
             "--client-cert",
             "KVNODE_CLIENT_CERT",
             "CONSUL_CLIENT_CERT",
-            help="Certificate to show, for servers with --tls-verify-clients.",
+            help="Client certificate, for servers with --tls-verify-clients.",
         ),
         "",
     ),
     "client_key": (
-        _text("--client-key", "KVNODE_CLIENT_KEY", "CONSUL_CLIENT_KEY", help="Its key."),
+        _text(
+            "--client-key",
+            "KVNODE_CLIENT_KEY",
+            "CONSUL_CLIENT_KEY",
+            help="Private key of the client certificate.",
+        ),
         "",
     ),
     "tls_server_name": (
@@ -127,7 +138,7 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
             "--tls-server-name",
             "KVNODE_TLS_SERVER_NAME",
             "CONSUL_TLS_SERVER_NAME",
-            help="Name that the server's certificate must be for. Not given: the host in the address.",
+            help="Name to verify the server's certificate against. Default: the host in the address.",
         ),
         "",
     ),
@@ -136,7 +147,8 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
             "--token",
             "KVNODE_HTTP_TOKEN",
             "CONSUL_HTTP_TOKEN",
-            help="Secret of an access token, rather in the variable: others see a command's options.",
+            help="ACL token. Prefer the environment variable, because other users can see a "
+            "command's options.",
             panel="Access",
         ),
         "",
@@ -146,7 +158,7 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
             "--token-file",
             "KVNODE_HTTP_TOKEN_FILE",
             "CONSUL_HTTP_TOKEN_FILE",
-            help="File with it. Without effect beside --token.",
+            help="File that contains the ACL token. Ignored if --token is set.",
             panel="Access",
         ),
         "",
@@ -155,7 +167,7 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
         _text(
             "--auth-method",
             "KVNODE_AUTH_METHOD",
-            help="Without a token, log in by this auth method for the time of the command.",
+            help="Auth method to log in with for the duration of the command, if there is no token.",
             panel="Access",
         ),
         "",
@@ -164,17 +176,18 @@ _OPTIONS: dict[str, tuple[Any, object]] = {
         _text(
             "--auth-token-file",
             "KVNODE_AUTH_TOKEN_FILE",
-            help="File to log in with. Not given: the token of the pod's service account.",
+            help="File with the bearer token for --auth-method. Default: the pod's service account "
+            "token.",
             panel="Access",
         ),
         "",
     ),
 }
-"""Type and default of each."""
+"""The type and default of each connection option."""
 
 
 def token_of_environment() -> str:
-    """Return the token for commands without the options."""
+    """Return the ACL token from the environment, for commands without the connection options."""
     names = ("KVNODE_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "KVNODE_ACL_INITIAL_MANAGEMENT")
     return next((trim(os.environ[name]) for name in names if os.environ.get(name)), "")
 
@@ -190,14 +203,14 @@ def _read_token(token: str, file: str) -> str:
 
 
 def base_addresses(http_addr: str) -> list[str]:
-    """Cut ``--http-addr`` into addresses; ``KVNODE_HTTP_SSL`` and ``CONSUL_HTTP_SSL`` make each https."""
+    """Split ``--http-addr`` into addresses. ``KVNODE_HTTP_SSL`` or ``CONSUL_HTTP_SSL`` forces HTTPS."""
     addresses = [trim(part) for part in trim(http_addr).replace(",", " ").split() if trim(part)]
-    if not _switch("HTTP_SSL", default=False):
+    if not _boolean_variable("HTTP_SSL", default=False):
         return addresses
     return ["https://" + address.rpartition("://")[2] for address in addresses]
 
 
-def _switch(name: str, *, default: bool) -> bool:
+def _boolean_variable(name: str, *, default: bool) -> bool:
     for variable in ("KVNODE_" + name, "CONSUL_" + name):
         if value := os.environ.get(variable, ""):
             return trim(value).lower() not in _FALSE
@@ -205,7 +218,7 @@ def _switch(name: str, *, default: bool) -> bool:
 
 
 def add_cluster_options(app: typer.Typer) -> None:
-    """Add the options to every command of an application that asks a cluster, nested ones included."""
+    """Add the connection options to every command that has a ``cluster`` parameter, recursively."""
     for command in app.registered_commands:
         if command.callback is not None:
             command.callback = _with_options(command.callback)
@@ -215,7 +228,7 @@ def add_cluster_options(app: typer.Typer) -> None:
 
 
 def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a command with the options instead of its parameter; an option of its own replaces one."""
+    """Replace a command's ``cluster`` parameter with the options. Its own options take precedence."""
     own = inspect.signature(function).parameters
     if "cluster" not in own:
         return function
@@ -236,7 +249,7 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
                 cert_file=os.path.expanduser(trim(given["client_cert"])),
                 key_file=os.path.expanduser(trim(given["client_key"])),
                 server_name=trim(given["tls_server_name"]),
-                verify=_switch("HTTP_SSL_VERIFY", default=True),
+                verify=_boolean_variable("HTTP_SSL_VERIFY", default=True),
             ),
             token=_read_token(given["token"], given["token_file"]),
             auth_method=trim(given["auth_method"]),

@@ -1,4 +1,4 @@
-"""Durations as people write them: ``30``, ``30s``, ``1m30s``, ``1 h``, ``500ms``."""
+"""Parses durations on the command line: ``30``, ``30s``, ``1m30s``, ``1 h``, ``500ms``."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ import typer
 from kvnode.text.decoding import parse_duration_s
 
 LONGEST_S: Final = 10 * 365 * 86_400.0
-"""Ten years: the longest TTL of a key, and more than any time-out needs."""
+"""Ten years: the maximum TTL of a key, and more than any timeout needs."""
 
 
 def seconds(text: str) -> float:
-    """Read a duration; a bare number is seconds.
+    """Parse a duration into seconds. A bare number is in seconds.
 
     Raises:
-        ValueError: It is not a duration.
+        ValueError: The string is not a duration.
     """
     try:
         number = float(text)
@@ -34,16 +34,16 @@ def seconds(text: str) -> float:
 
 def duration_option(
     *names: str,
-    help: str,  # noqa: A002  # as typer calls it
+    help: str,  # noqa: A002  # typer's name
     least: float = 0,
     most: float = LONGEST_S,
 ) -> Any:
-    """Declare an option that takes a duration within bounds."""
+    """Declare an option that takes a duration between ``least`` and ``most`` seconds."""
     return typer.Option(*names, parser=duration(least, most), metavar="DURATION", help=help)
 
 
 def duration(least: float = 0, most: float = LONGEST_S) -> Callable[[Any], float]:
-    """Return a parser for a duration within bounds."""
+    """Return a parser for a duration between ``least`` and ``most`` seconds."""
 
     def parse(given: Any) -> float:
         try:
@@ -51,7 +51,7 @@ def duration(least: float = 0, most: float = LONGEST_S) -> Callable[[Any], float
         except ValueError as error:
             raise typer.BadParameter(str(error)) from error
         if not least <= found <= most:
-            raise typer.BadParameter(f"{found:g} s is not from {least:g} s to {most:.10g} s")
+            raise typer.BadParameter(f"{found:g} s is not between {least:g} s and {most:.10g} s")
         return found
 
     return parse

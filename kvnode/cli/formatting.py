@@ -1,4 +1,4 @@
-"""What is printed of a result: JSON and tables. Without typer, for commands that must start at once."""
+"""Formats results as JSON and tables. It does not import typer, so that ``fast_start`` can use it."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _GAP = "  "
 
 
 def as_json(document: Any) -> bytes:
-    """Return one JSON document for people."""
+    """Return an indented JSON document."""
     return json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
 
 
 def table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> bytes:
-    """Return aligned columns. A narrow terminal breaks the lines: what is cut could not be copied from it."""
+    """Return aligned columns. Cells are never truncated, so they can be copied from a narrow terminal."""
     lines = [list(headers), *([str(cell) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     shown = (map(str.ljust, line, widths) for line in lines)
@@ -29,7 +29,7 @@ def table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> bytes:
 
 
 def document(pair: KVPair | None) -> Any:
-    """Return a pair as JSON, or null: ``value`` is null where the bytes are no text."""
+    """Return the JSON form of a pair, or None. Its ``value`` is null if the bytes are not valid UTF-8."""
     if pair is None:
         return None
     try:
@@ -52,24 +52,26 @@ def document(pair: KVPair | None) -> Any:
 
 
 def no_such_key(key: str) -> str:
-    """Say that there is no such key. Who names a folder may want what is in it."""
-    return f"no such key: {key}" + ("; --recurse prints those below it" if key[-1:] == "/" else "")
+    """Return the message for a missing key, with a hint about ``--recurse`` if it ends in a slash."""
+    return f"no such key: {key}" + (
+        "; --recurse prints the keys under it" if key[-1:] == "/" else ""
+    )
 
 
 def deleted(key: str, *, recurse: bool) -> str:
-    """Say what was deleted. Who names a folder may take it for all that is in it."""
+    """Return the message for a deletion, with a hint about ``--recurse`` if the key ends in a slash."""
     return f"deleted {key}" + (
-        "; keys below it stay without --recurse" if key[-1:] == "/" and not recurse else ""
+        "; keys under it are deleted only with --recurse" if key[-1:] == "/" and not recurse else ""
     )
 
 
 def members_shown(found: Sequence[Member], leader: str, *, in_json: bool) -> bytes:
-    """Return the cluster's nodes, and who leads. Access rules may hide all of them, which is said.
+    """Format the member list. Print a warning if ACLs hide all members.
 
     Args:
-        found: The nodes.
-        leader: Its peer address.
-        in_json: As JSON, else as a table.
+        found: The members.
+        leader: The leader's peer address.
+        in_json: Whether to return JSON instead of a table.
     """
     if in_json:
         return as_json([
@@ -77,8 +79,8 @@ def members_shown(found: Sequence[Member], leader: str, *, in_json: bool) -> byt
             | {"leader": member.address == leader}
             for member in found
         ])  # fmt: skip
-    if not found:  # a cluster has members
-        say("kvnode: there is no member that this token may see, or no token was given")
+    if not found:  # a cluster always has members, so ACLs filtered them out
+        say("kvnode: no member is visible to this token, or no token was given")
     rows = [
         (m.name, m.address, m.status, _role(m, leader), m.build, m.node_id, m.version)
         for m in found

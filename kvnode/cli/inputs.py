@@ -1,4 +1,4 @@
-"""Reading what a command is given: values, files, standard input."""
+"""Reads a command's input from arguments, files and stdin."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ from kvnode.cli.output import fail
 
 
 def given_bytes(given: str) -> bytes:
-    """Return the bytes that an argument stands for: itself, ``-`` stdin, ``@FILE`` a file.
+    """Return the bytes of an argument: stdin for ``-``, a file for ``@FILE``, and otherwise the
+    argument.
 
     Raises:
-        typer.Exit: They cannot be read. The message does not repeat the argument: it may be a secret.
+        typer.Exit: The input cannot be read. The message omits the argument, which may be a secret.
     """
     if given == "-":
         return standard_input().read()
@@ -30,8 +31,8 @@ def given_bytes(given: str) -> bytes:
         return file_bytes(given[1:])
     except OSError as error:
         fail(
-            f"the file behind @ cannot be read: {error.strerror}; text that begins with @ is taken from "
-            "standard input, by -",
+            f"cannot read the file after @: {error.strerror}; to store a value that begins with @, "
+            "pass it on stdin with -",
             code=2,
         )
 
@@ -47,10 +48,10 @@ def file_bytes(name: str) -> bytes:
 
 def standard_input() -> IO[bytes]:
     """Return standard input; on a terminal, tell the user that it is being read."""
-    if sys.stdin is None:  # closed by whoever started us
+    if sys.stdin is None:  # closed by the parent process
         fail("standard input is closed", code=2)
     if sys.stdin.isatty():
-        typer.echo("reading from the terminal; Ctrl-D on a line of its own ends it", err=True)
+        typer.echo("reading from the terminal; finish with Ctrl-D on an empty line", err=True)
     return sys.stdin.buffer
 
 
@@ -77,7 +78,7 @@ def path(name: str | Path) -> Path:
 
 
 def reason(error: Exception) -> str:
-    """Say why a file could not be read, written or understood, beginning with its name."""
+    """Return the message for a file error, beginning with the file's name if it is known."""
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     return str(error)

@@ -1,4 +1,4 @@
-"""Reads keys, and waits until any of them is different."""
+"""Reads keys and waits for changes to them with blocking queries."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from kvnode.net.backoff import Backoff
 
 WAIT_S: Final = 60.0
 SETTLE_S: Final = 0.5
-"""Changes that follow each other within this time are one."""
+"""Changes within this time of each other are coalesced."""
 SETTLE_MAX_S: Final = 5.0
-"""After so long they are told, even if more are coming."""
+"""The longest time for which a burst of changes can delay the notification."""
 
 
 def end_by_signal() -> None:
-    """Let SIGTERM end this process with code 0: a container's first process is not ended by it otherwise."""
+    """Exit with 0 on SIGTERM. Without a handler, PID 1 of a container ignores the signal."""
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
 
 
 class Place(NamedTuple):
-    """One key, or all that begin with a prefix."""
+    """A key, or a key prefix."""
 
     name: str
     is_prefix: bool
@@ -38,18 +38,18 @@ class Place(NamedTuple):
 class _State(NamedTuple):
     pairs: Sequence[KVPair]
     at: int
-    """Index of the answer."""
+    """The index of the response."""
 
     def values(self) -> dict[str, bytes]:
         return {pair.key: pair.value for pair in self.pairs}
 
 
 class Follower:
-    """Keeps the last state of what was read, also while no node answers.
+    """Watches keys and caches their last state, which stays available while the cluster is unreachable.
 
     Args:
-        kv: Whom to ask.
-        lasting: Ask until there is an answer; else a failure is raised.
+        kv: The client.
+        lasting: Retry an unavailable cluster indefinitely instead of raising the error.
     """
 
     def __init__(self, kv: KvnodeClient, *, lasting: bool) -> None:
@@ -57,29 +57,29 @@ class Follower:
         self._lasting = lasting
         self._known: dict[Place, _State] = {}
         self._backoff = Backoff(0.2, 5.0)
-        self._is_answered = True
+        self._is_available = True
         self._is_watching = False
         """True once the caller has a state to keep. From then on a denied read is retried too."""
 
     @property
     def has_read(self) -> bool:
-        """Whether there is anything that can change."""
+        """Whether any key or prefix has been read, and is therefore watched."""
         return bool(self._known)
 
     def known(self, place: Place) -> Sequence[KVPair] | None:
-        """Return what ``pairs`` would, if nobody has to be asked for it."""
+        """Return the cached pairs, or None if the place has not been read yet."""
         state = self._known.get(place)
         return None if state is None else state.pairs
 
     async def pairs(self, place: Place) -> Sequence[KVPair]:
-        """Return what is there, as it was read last.
+        """Return the cached pairs, reading them first if necessary.
 
         Raises:
-            KvnodeError: It was never read, and cannot be.
+            KvnodeError: The first read failed.
         """
         while place not in self._known:
             try:
-                self._known[place] = await self._ask(place)
+                self._known[place] = await self._read(place)
             except (NotNow, PermissionDenied) as error:
                 if not (self._lasting if isinstance(error, NotNow) else self._is_watching):
                     raise
@@ -87,9 +87,9 @@ class Follower:
         return self._known[place].pairs
 
     async def changed(self) -> None:
-        """Wait until a value of what was read is different, or a key is new or gone.
+        """Wait until a watched value changes, or a key is added or deleted.
 
-        A burst of changes ends first. After an error it is tried again for ever.
+        A burst of changes is coalesced. Errors are retried indefinitely.
         """
         self._is_watching = True
         loop = asyncio.get_running_loop()
@@ -100,12 +100,12 @@ class Follower:
             pass
 
     async def _is_different(self, wait_s: float) -> bool:
-        """Wait for an answer that is another one than before, about ``wait_s`` at most."""
+        """Wait for up to about ``wait_s``, and return whether a watched value changed."""
         if not self._known:
             await asyncio.sleep(wait_s)
             return False
         tasks = {
-            asyncio.create_task(self._ask(place, state.at, wait_s)): place
+            asyncio.create_task(self._read(place, state.at, wait_s)): place
             for place, state in self._known.items()
         }
         is_different = False
@@ -123,7 +123,7 @@ class Follower:
             await asyncio.gather(*tasks, return_exceptions=True)
         return is_different
 
-    async def _ask(self, place: Place, index: int | None = None, wait_s: float = 0) -> _State:
+    async def _read(self, place: Place, index: int | None = None, wait_s: float = 0) -> _State:
         query = [("recurse", "")] if place.is_prefix else []
         if index is not None:
             query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
@@ -131,15 +131,15 @@ class Follower:
             "GET", kv_path(place.name), query, safe=True, wait_s=wait_s,
             missing_is_an_answer=True,
         )  # fmt: skip
-        if not self._is_answered:
-            say("there are answers again")
-        self._is_answered = True
+        if not self._is_available:
+            say("the cluster is available again")
+        self._is_available = True
         self._backoff.reset()
         # With index 0 the server would not wait.
         return _State(parse_pairs(reply.items), max(1, number_in(reply.headers, "X-Consul-Index")))
 
     async def _pause(self, error: KvnodeError) -> None:
-        if self._is_answered:
-            say(f"kvnode: {error}; trying again, with the last state until then")
-        self._is_answered = False
+        if self._is_available:
+            say(f"kvnode: {error}; retrying and keeping the last state")
+        self._is_available = False
         await asyncio.sleep(self._backoff.next())

@@ -38,13 +38,13 @@ _PARTS: Final = {
     "tls": "tls:app",
     "kubernetes": "kubernetes:app",
 }
-"""Module and attribute of each command and group; a group brings the commands declared in its module."""
-_RUN_OTHERS: Final = frozenset({"kv watch", "exec", "lock"})
-"""Commands that run another program: what follows their first argument is that program's command line."""
+"""The module and attribute of each command and group. A group includes the commands in its module."""
+_RUN_PROGRAMS: Final = frozenset({"kv watch", "exec", "lock"})
+"""Commands that run another program, whose command line follows their first argument."""
 
 
 def all_commands() -> typer.Typer:
-    """Return all commands. Call it once: the groups keep what is added to them."""
+    """Return an application with all commands. Call it only once, because it modifies the groups."""
     app = _empty()
     for name in _PARTS:
         group, _, word = name.rpartition(" ")
@@ -53,9 +53,10 @@ def all_commands() -> typer.Typer:
 
 
 def one_command(words: Sequence[str]) -> typer.Typer | None:
-    """Return an application that has only the command that ``words`` begin with.
+    """Return an application with only the command that ``words`` begin with.
 
-    None: there is no such command. Then all are needed, for the help and for suggestions.
+    Return None if there is no such command. The caller then loads all commands for help and
+    suggestions.
     """
     first, second = (*words[:2], "", "")[:2]
     if first not in _PARTS:
@@ -83,14 +84,15 @@ def _add(group: typer.Typer, word: str, name: str, part: Any) -> None:
     if isinstance(part, typer.Typer):
         group.add_typer(part, name=word)
     else:
-        settings = {"allow_interspersed_args": False} if name in _RUN_OTHERS else None
+        settings = {"allow_interspersed_args": False} if name in _RUN_PROGRAMS else None
         group.command(word, context_settings=settings)(part)
 
 
 def _empty() -> typer.Typer:
     return typer.Typer(
         name="kvnode",
-        help="A replicated key-value store: run nodes, read and write keys, look after the cluster.",
+        help="A replicated, Consul-compatible key-value store: run nodes, read and write keys, "
+        "operate the cluster.",
         epilog="Start here: kvnode dev, then kvnode kv put greeting hello, kvnode kv get greeting.",
         no_args_is_help=True,
         add_completion=False,
@@ -108,11 +110,11 @@ def _finished(app: typer.Typer) -> typer.Typer:
 
 def _agent() -> None:
     """Run one node. kvnode agent --help lists its flags."""
-    raise AssertionError("main() takes this word before typer sees it")
+    raise AssertionError("main() handles this command before typer runs")
 
 
 def _version(
-    output: Annotated[str, typer.Option("--output", help="text or json.")] = "text",
+    output: Annotated[str, typer.Option("--output", help="Output format: text or json.")] = "text",
 ) -> None:
     """Print the version."""
-    raise AssertionError("main() takes this word before typer sees it")
+    raise AssertionError("main() handles this command before typer runs")

@@ -11,11 +11,11 @@ from kvnode import __version__
 from kvnode.cli.streams import finish_output, prepare_streams
 
 CONSUL_VERSION = "1.22.0"
-"""The version shown when called as ``consul``: test suites that start Consul themselves read it."""
+"""The version that is printed when invoked as ``consul``. Test suites that start Consul parse it."""
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
-    """Run the command line and end the process: 0 success, 1 not found or refused, 2 wrong usage."""
+    """Run the command line and exit: 0 for success, 1 for not found or rejected, 2 for a usage error."""
     words = list(sys.argv[1:] if argv is None else argv)
     prepare_streams()
     try:
@@ -31,7 +31,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
 
 
 def _run(program: str, words: list[str]) -> NoReturn:
-    # Scripts run these in loops, so they do not wait for typer.
+    # Scripts run these commands in loops, so they skip the slow import of typer.
     if words[:1] in (["kv"], ["members"], ["lock"]):
         from kvnode.cli.fast_start import commands as quick
 
@@ -48,7 +48,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
     if words[:1] == ["dev"] and "--" in words:
         from kvnode.cli.commands import dev
 
-        # Typer would take the first of them for a subcommand.
+        # Typer would parse the first agent flag as a subcommand.
         at = words.index("--")
         dev.AGENT_FLAGS.set(tuple(words[at + 1 :]))
         del words[at:]
@@ -64,7 +64,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
 
 
 def version_text(program: str, words: Sequence[str]) -> str:
-    """Return what ``version`` prints. Called as ``consul``, the first line is Consul's."""
+    """Return the output of ``version``. When invoked as ``consul``, the first line imitates Consul's."""
     import json
     import platform
 

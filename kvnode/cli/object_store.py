@@ -28,7 +28,7 @@ _CREDENTIALS: Final = (
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
 )
 _DAYS_MAX: Final = 365_000
-"""No archive is older; the calendar begins somewhat earlier."""
+"""Caps ``--keep-days``, so that the cutoff stays within the range of ``datetime``."""
 _PIECE_BYTES: Final = 4 << 20
 _MESSAGE: Final = re.compile("<Message>([^<]+)</Message>")
 """The explanation in an S3 error response."""
@@ -59,7 +59,8 @@ class Archives:
         if not bucket or not self._path.strip("/"):
             raise BadRequest(f"{url}: expected s3://bucket/file or s3://bucket/folder/")
         if not any(os.environ.get(name) for name in _CREDENTIALS):
-            # The library would ask the host's metadata service, and wait long where there is none.
+            # The library would query the host's metadata service, which takes long to fail if there is
+            # none.
             raise BadRequest(f"{url}: no credentials: set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY")
         try:
             import obstore
@@ -88,19 +89,19 @@ class Archives:
             )
 
     def put(self, file: IO[bytes]) -> str:
-        """Store an archive, whole or not at all; return its address."""
+        """Upload an archive atomically, and return its URL."""
         path = self._path + (datetime.now(UTC).strftime(_FORMAT) if self.is_folder else "")
         with self._errors():
             self._api.put(self._store, path, file)
         return self._url + path
 
     def get(self, into: IO[bytes]) -> str:
-        """Copy an archive into a file; return its address."""
+        """Download an archive into a file, and return its URL."""
         path = self._path
         if self.is_folder:
             names = self._names()
             if not names:
-                raise BadRequest(f"{self._url}{path}: there is no archive")
+                raise BadRequest(f"{self._url}{path}: no archive found")
             path += names[-1]
         with self._errors():
             for piece in self._api.get(self._store, path).stream(_PIECE_BYTES):
@@ -108,15 +109,15 @@ class Archives:
         return self._url + path
 
     def prune(self, saved: str, *, keep: int, days: int) -> list[str]:
-        """Delete old archives of the folder, never ``saved``.
+        """Delete old archives in the folder, but never ``saved``, and return their URLs.
 
-        Where a clock was wrong, others may have later names than the one that was just saved. Objects with
-        another kind of name are left alone.
+        After a clock error, other archives may have later names than the one just saved. Objects whose
+        names do not follow kvnode's pattern are not touched.
 
         Args:
-            saved: Address of the archive that was just saved.
-            keep: How many may stay, with that one; 0: any number.
-            days: How old they may be by their names; 0: of any age.
+            saved: The URL of the archive that was just saved.
+            keep: The number of archives to retain, including that one. 0 means no limit.
+            days: The maximum age according to an archive's name. 0 means no limit.
         """
         if not keep and not days:
             return []

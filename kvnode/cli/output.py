@@ -1,4 +1,4 @@
-"""Printing results and messages, and ending with the right exit code."""
+"""Prints results and messages, and sets the exit code."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _BRIEF_CHARACTERS = 60
 
 
 class Output(StrEnum):
-    """Forms of output."""
+    """The values of ``--output``."""
 
     text = "text"
     json = "json"
@@ -28,7 +28,7 @@ class Output(StrEnum):
 
 OutputOption = Annotated[
     Output,
-    typer.Option("--output", "-o", case_sensitive=False, help="Form of what is printed."),
+    typer.Option("--output", "-o", case_sensitive=False, help="Output format."),
 ]
 
 
@@ -55,7 +55,7 @@ def emit_json(document: Any) -> None:
 
 
 def emit_line(document: Any) -> None:
-    """Write one JSON document to stdout, on one line, for streams of them."""
+    """Write one JSON document to stdout on a single line (JSON Lines)."""
     emit(json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode() + b"\n")
 
 
@@ -65,7 +65,7 @@ def emit_table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> None
 
 
 def brief(value: bytes) -> str:
-    """Return a value as a short text on one line."""
+    """Return a one-line preview of a value."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -78,7 +78,10 @@ def brief(value: bytes) -> str:
 
 
 def finish(output: Output, done: str, refused: str = "", **facts: object) -> None:
-    """Say what was done, in JSON with facts; or why it was refused, and exit with code 1."""
+    """Report the outcome of a write: the message ``done``, or a JSON document with ``facts``.
+
+    If ``refused`` is set, report that reason instead and exit with 1.
+    """
     if output is Output.json:
         emit_json({"success": not refused, **facts})
     else:
@@ -91,7 +94,7 @@ def finish(output: Output, done: str, refused: str = "", **facts: object) -> Non
 def progress(
     what: str, total: int | None, *, in_bytes: bool = False
 ) -> Iterator[Callable[[int], None]]:
-    """Show a bar on a terminal, and nothing elsewhere. Yields a function that says how much more is done."""
+    """Show a progress bar if stderr is a terminal. Yield a function that advances it."""
     if not sys.stderr.isatty():
         yield lambda _count: None
         return

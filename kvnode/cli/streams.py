@@ -1,4 +1,4 @@
-"""Standard output and error that may be closed, full, or read by a program that has ended."""
+"""Writes to stdout and stderr, which may be closed, full, or a pipe whose reader has exited."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ import sys
 
 from kvnode.errors import BadRequest, ConnectionRefused, KvnodeError, NotNow, PermissionDenied
 
-_HERE = ("http://127.0.0.1:8500", "http://localhost:8500")
-"""Where `kvnode dev` starts its first node, and commands look for one that nobody has named."""
+_DEFAULT_ADDRESSES = ("http://127.0.0.1:8500", "http://localhost:8500")
+"""The default address, which is also that of the first node of ``kvnode dev``."""
 
 
 def prepare_streams() -> None:
-    """Make sure that both can be written to.
+    """Make stdout and stderr writable.
 
-    A closed one is replaced by /dev/null: its file descriptor must not be reused for a socket. Characters
-    that the terminal cannot show are escaped.
+    A closed stream is replaced by /dev/null, so that its file descriptor is not reused for a socket.
+    Characters that the terminal cannot show are escaped.
     """
     for name, number in (("stdout", 1), ("stderr", 2)):
         stream = getattr(sys, name)
         if stream is None:
             _silence(number)
-            setattr(sys, name, open(number, "w", closefd=False))  # noqa: SIM115  # for ever
+            setattr(sys, name, open(number, "w", closefd=False))  # noqa: SIM115  # stays open
         elif isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
 
 
 def finish_output() -> None:
-    """Flush now, so that the interpreter does not fail to when it exits."""
+    """Flush stdout now, so that a failure does not print a traceback when the interpreter exits."""
     try:
         sys.stdout.flush()
     except OSError:
@@ -36,7 +36,7 @@ def finish_output() -> None:
 
 
 def stop_output() -> None:
-    """Discard all further output: nobody reads it, or it cannot be written."""
+    """Discard all further output, after the reader has exited or a write has failed."""
     if sys.stdout is sys.__stdout__:
         _silence(1)
 
@@ -70,29 +70,29 @@ def say(message: str) -> None:
 
 
 def report(error: KvnodeError) -> int:
-    """Print an error, and return the exit code: 2 when the request was wrong, else 1."""
-    doubt = "; it may have taken effect all the same" if is_outcome_unknown(error) else ""
+    """Print an error with a hint, and return the exit code: 2 for an invalid request, and otherwise 1."""
+    doubt = "; it may still have taken effect" if is_outcome_unknown(error) else ""
     hint = ""
-    if isinstance(error, ConnectionRefused) and error.address in _HERE:
-        hint = "; does a node run there? kvnode dev starts three, to try them"
+    if isinstance(error, ConnectionRefused) and error.address in _DEFAULT_ADDRESSES:
+        hint = "; is a node running there? kvnode dev starts a local cluster"
     elif isinstance(error, PermissionDenied):
-        hint = _what_it_lacks(str(error))
+        hint = _permission_hint(str(error))
     elif "No cluster leader" in str(error):
-        hint = "; kvnode members shows which nodes are away"
+        hint = "; kvnode members shows which nodes are down"
         if "stale reads" not in str(error):
             hint += ", and --stale reads without a leader"
     say(f"kvnode: {error}{doubt}{hint}")
     return 2 if isinstance(error, BadRequest) else 1
 
 
-def _what_it_lacks(refusal: str) -> str:
-    if "client certificate" in refusal:
-        return "; --client-cert and --client-key show one"
-    if refusal.startswith("the auth method"):
-        return "; why is in the node's log, as access_refused"
+def _permission_hint(message: str) -> str:
+    if "client certificate" in message:
+        return "; present one with --client-cert and --client-key"
+    if message.startswith("the auth method"):
+        return "; the node logs the reason as access_refused"
     return (
-        "; the token in KVNODE_HTTP_TOKEN or --token-file may not do this, or there is none: "
-        "what it lacks is in the node's log, as access_refused"
+        "; the token in KVNODE_HTTP_TOKEN or --token-file is missing or lacks a permission, which "
+        "the node logs as access_refused"
     )
 
 

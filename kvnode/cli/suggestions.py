@@ -1,4 +1,4 @@
-"""Commands and options that people know from Consul, etcd and others, and what does the same here."""
+"""Suggests kvnode's equivalents for commands and options from Consul, etcd and other tools."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _COMMANDS: Final = {
     "role": "acl apply",
     "run": "agent",
     "server": "agent",
-    "session": "lock, or the routes /v1/session/… of a node",
+    "session": "lock, or the HTTP API under /v1/session/",
     "set": "kv put",
     "start": "dev",
     "status": "members",
@@ -51,12 +51,12 @@ _COMMANDS: Final = {
     "kv set": "kv put",
     "snapshot status": "snapshot inspect",
 }
-_CONSULS: Final = frozenset({
+_CONSUL_ONLY: Final = frozenset({
     "catalog", "event", "force-leave", "info", "join", "leave", "login", "logout", "maint", "monitor",
     "reload", "services", "acl auth-method", "acl binding-rule", "acl bootstrap", "acl policy",
     "acl role", "acl token",
 })  # fmt: skip
-"""Commands of Consul's that work with kvnode and have no counterpart."""
+"""Consul CLI commands that work against kvnode and have no kvnode equivalent."""
 _OPTIONS: Final = {
     "--acquire": "kvnode lock",
     "--endpoints": "--http-addr",
@@ -70,12 +70,12 @@ _OPTIONS: Final = {
 
 
 def command_like(words: str) -> str:
-    """Return what to type instead of a command that does not exist; empty: nobody knows."""
-    if words in _CONSULS:
-        return f"consul {words}: Consul's own program works with kvnode"
+    """Return the equivalent of an unknown command, or an empty string."""
+    if words in _CONSUL_ONLY:
+        return f"consul {words}: the Consul CLI works with kvnode"
     return f"kvnode {_COMMANDS[words]}" if words in _COMMANDS else ""
 
 
 def option_like(name: str) -> str:
-    """Return what does the same as an option that does not exist; empty: nobody knows."""
+    """Return the equivalent of an unknown option, or an empty string."""
     return _OPTIONS.get(name, "")

@@ -1,4 +1,4 @@
-"""Keys with their values as a tree."""
+"""Draws keys and their values as a tree."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PARTS = re.compile(r"[^/]*/|[^/]+$")
 
 
 def draw(prefix: str, pairs: Sequence[KVPair]) -> Iterator[str]:
-    """Yield the lines for sorted pairs below a prefix, beginning with the folder that the prefix names."""
+    """Yield the lines of the tree for sorted pairs under a prefix, beginning with the prefix's folder."""
     folder = prefix[: prefix.rfind("/") + 1]
     if folder:
         yield folder

@@ -1,42 +1,44 @@
-"""A small client for kvnode's HTTP API (and for Consul's: the routes are the same).
+"""The Python client for kvnode's HTTP API. It also works with Consul, which has the same routes.
 
     async with KvnodeClient("http://localhost:8500") as kv:
         await kv.put("greeting", b"hello")
         pair = await kv.get("greeting")
 
-Vocabulary: a *pair* is a stored key with its value and indexes (``KVPair``); *cas* is a write that only
-happens if the pair still has a given ``modify_index``; *took_effect* says, for a request that failed,
-whether it may have been executed all the same.
+A *pair* (``KVPair``) is a stored key with its value and indexes. A *compare-and-set* (``cas``) is a
+write that applies only if the pair still has a given ``modify_index``. An error's ``took_effect``
+states whether the failed request may still have been applied.
 
-Invariants:
+Guarantees:
 
-- A write of keys carries an ``Idempotency-Key``, and kvnode executes it once: so it is sent again until
-  ``timeout_s`` has passed, whatever the outcome of earlier attempts, unless ``idempotent`` is off. Whether
-  the server is kvnode is checked first.
-- Any other write is sent again only when it was certainly not executed (``took_effect == "no"``): the
-  connection was never made, or the server says that there is no leader. Anything else is raised as
-  *unknown* (RC-58): sending a compare-and-set twice would turn its success into a failure.
-- A read is sent again, to the next of the given addresses, until ``timeout_s`` has passed.
-- Every wait has an end: ``timeout_s``, plus the time that a blocking query asks the server to wait.
-- Only kvnode or Consul can say "no such key", never a proxy (``origin``). Features that only kvnode has are
-  not sent to Consul, which would do something else.
-- Errors are those of ``kvnode.errors``; no exception of ``aiohttp`` leaves this package.
+- A key write carries an ``Idempotency-Key``, so kvnode applies it at most once. It is retried until
+  ``timeout_s``, regardless of the outcome of earlier attempts, unless ``idempotent`` is off or the
+  server is not kvnode.
+- Any other write is retried only if it was certainly not applied (``took_effect == "no"``): the
+  connection was never established, or the server reported that there is no leader. Otherwise the error
+  is raised with an *unknown* outcome (RC-58), because repeating a successful compare-and-set would
+  report a failure.
+- A read is retried at the next address until ``timeout_s``.
+- Every request has a deadline: ``timeout_s``, plus the wait time of a blocking query.
+- A 404 means "no such key" only if it comes from kvnode or Consul, never from a proxy (``origin``).
+  Writes that need a kvnode feature are not sent to Consul, which would misinterpret them.
+- All errors are from ``kvnode.errors``. No ``aiohttp`` exception escapes this package.
 
-``client.changes(prefix)`` follows a change feed (``feed``, ``events``): whenever a stream ends, it continues
-from its position at the next address, without gaps or duplicates.
+``client.changes(prefix)`` follows a change feed (``feed``, ``events``). Whenever a stream ends, it
+resumes from its position at the next address, without gaps or duplicates.
 
-``client.lock(…)``, ``election`` and ``session`` are held for the length of a block (``holding``), and renewed
-in the background. ``SyncKvnodeClient`` hands its calls to a ``KvnodeClient`` on another thread's event loop
-(``sync``, ``loop_thread``).
+``client.lock(…)``, ``election`` and ``session`` are context managers that renew their session in the
+background (``holding``). ``SyncKvnodeClient`` runs a ``KvnodeClient`` on an event loop in another
+thread (``sync``, ``loop_thread``).
 
-What it does not do: cache. It knows nothing of kvnode's inside; it imports only ``kvnode.errors``,
-``kvnode.tls.ssl_context`` and helpers for texts, pauses and sockets.
+The client does not cache; see ``kvnode.replicated`` for a local copy. It does not depend on the
+server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff and
+sockets.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-import kvnode.errors  # noqa: F401  (programs of 0.1.0 find it after importing this package alone)
+import kvnode.errors  # noqa: F401  (in 0.1.0, importing this package also imported it)
 
 if TYPE_CHECKING:
     from kvnode.client.client import KvnodeClient
@@ -91,12 +93,12 @@ _MODULES = {
     "SyncKvnodeClient": "sync",
     "Transaction": "transactions",
 }
-"""Where the names are that ``results`` does not have. Each is loaded when it is asked for."""
+"""The module of each public name that is not in ``results``. Modules are imported on first use."""
 
 _SUBMODULES = {"client", "events", "failures", "feed", "locks", "results", "snapshots", "tls"}
-"""Programs of 0.1.0 find these after ``import kvnode.client`` alone."""
+"""Submodules that ``import kvnode.client`` made available in 0.1.0, and still must."""
 
-if not TYPE_CHECKING:  # a type checker would take any name for one of these
+if not TYPE_CHECKING:  # a type checker would otherwise accept any attribute
 
     def __getattr__(name: str) -> Any:
         if name in _SUBMODULES:

@@ -1,4 +1,4 @@
-"""``KvnodeClient``: the API's routes as methods."""
+"""``KvnodeClient``, the asynchronous client."""
 
 from __future__ import annotations
 
@@ -20,34 +20,34 @@ from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest
 from kvnode.text.decoding import trim
 
-if TYPE_CHECKING:  # with aiohttp
+if TYPE_CHECKING:  # slow to import
     from kvnode.client.login import Login
 
 __all__ = ["Consistency", "KvnodeClient"]
 
 
 class KvnodeClient(Keys):
-    """A client of one cluster. Use it as an async context manager, from one event loop.
+    """An asynchronous client for one cluster. Use it as an async context manager, from one event loop.
 
     Args:
-        addresses: Base addresses of one or more nodes, ``http://host:port`` or ``host:port``. The first
-            is asked until it fails, then the next one, and so on.
-        timeout_s: How long one call may take in all, retries included. Above 0.
-        connect_timeout_s: How long one attempt to connect may take.
-        patient: Whether to retry until ``timeout_s`` while no address can be connected to; else each
+        addresses: The addresses of one or more nodes, as ``http://host:port`` or ``host:port``. The
+            client uses the first until it fails, then fails over to the next.
+        timeout_s: The timeout of one call in seconds, including retries. Must be positive.
+        connect_timeout_s: The timeout of one connection attempt.
+        patient: Whether to keep retrying until ``timeout_s`` if no address is reachable. If False, each
             address is tried once.
-        tls: Certificates for ``https://`` addresses; None: the system's CAs.
-        idempotent: Send writes of keys with an ``Idempotency-Key``, which kvnode executes once, so that they
-            can be retried even when the outcome of an attempt is unknown. A server that is not kvnode is
-            recognized first, and gets no such retry.
-        token: Secret of an access token.
-        auth_method: Without a token, log in by this auth method, and log out at the end. None: by the one
-            that ``KVNODE_AUTH_METHOD`` names, if any.
-        auth_token_file: What to log in with; None: ``KVNODE_AUTH_TOKEN_FILE``, or else the token of the pod's
-            service account.
+        tls: The TLS settings for ``https://`` addresses. By default the system's CAs are trusted.
+        idempotent: Send key writes with an ``Idempotency-Key``, so that they can be retried safely when
+            the outcome of an attempt is unknown. Such retries are sent only to kvnode, never to Consul.
+        token: The secret of an ACL token.
+        auth_method: The auth method to log in with if there is no token; closing the client logs out.
+            Defaults to ``KVNODE_AUTH_METHOD``.
+        auth_token_file: The file with the bearer token for the login. Defaults to
+            ``KVNODE_AUTH_TOKEN_FILE``, or else the pod's service account token.
 
-    Every method raises, besides what it names: ``BadRequest`` (the caller's fault, nothing happened),
-    ``NotNow`` and its subclasses (see ``took_effect``), ``RemoteProtocolError`` (the server is not kvnode).
+    In addition to the errors that it documents, every method can raise ``BadRequest`` (the request is
+    invalid and had no effect), ``NotNow`` or a subclass (a temporary failure; check ``took_effect``),
+    and ``RemoteProtocolError`` (the response is malformed).
     """
 
     def __init__(
@@ -63,14 +63,14 @@ class KvnodeClient(Keys):
         auth_method: str | None = None,
         auth_token_file: str | None = None,
     ) -> None:
-        """Keep the addresses; nothing is connected yet.
+        """Create the client without connecting.
 
         Raises:
-            BadRequest: An address is none, or a file of ``tls`` or the token cannot be used.
+            BadRequest: An address or the token is malformed, or a TLS file cannot be used.
         """
-        token = trim(token)  # as it is read from a file
+        token = trim(token)  # a token read from a file often ends in a newline
         if not token.isprintable():
-            raise BadRequest("the token has a control character")
+            raise BadRequest("the token contains a control character")
         super().__init__(
             Requester(
                 [addresses] if isinstance(addresses, str) else list(addresses),
@@ -85,7 +85,7 @@ class KvnodeClient(Keys):
         )
 
     async def __aenter__(self) -> Self:
-        """Return itself; connections are opened when they are needed."""
+        """Return the client. Connections are opened on demand."""
         await self.requester.load()
         return self
 
@@ -115,24 +115,25 @@ class KvnodeClient(Keys):
         lock_delay_s: float = 15.0,
         on_lost: Callable[[], None] | None = None,
     ) -> AbstractAsyncContextManager[Lock]:
-        """Hold a lock for the length of a block; ``kvnode lock`` and ``consul lock`` take the same ones.
+        """Hold a distributed lock for the duration of a block. It is compatible with ``consul lock``.
 
             async with client.lock("deploy") as lock:
-                ...  # nobody else is here; lock.index is higher than any earlier holder's
+                ...  # exclusive; lock.index is a fencing token
 
-        If the lock is lost the block is interrupted, and ends with ``LockLost``.
+        If the lock is lost, the block is cancelled and raises ``LockLost``.
 
         Args:
-            name: Prefix of the lock's keys.
-            limit: So many may hold it at a time; all must give the same number.
-            wait_s: How long to wait while others hold it; 0: not at all, None: for ever.
-            value: Tells others who holds it.
-            ttl_s: Without a renewal for so long, others may get the lock.
-            lock_delay_s: For so long nobody gets the lock after its holder was cut off.
-            on_lost: Called when the lock is lost, for work that cannot be interrupted, such as in threads.
+            name: The prefix of the lock's keys.
+            limit: The maximum number of concurrent holders. All holders must use the same limit.
+            wait_s: How long to wait for the lock. 0 does not wait, and None waits forever.
+            value: A value that identifies the holder to other clients.
+            ttl_s: The session's TTL. The lock is lost if the session is not renewed within this time.
+            lock_delay_s: How long the lock stays unavailable after its holder's session is invalidated.
+            on_lost: Called when the lock is lost, to stop work that cannot be cancelled, such as
+                threads.
 
-        Raises (on entering): ``Timeout`` after ``wait_s``, ``BadRequest``: the keys have another use,
-        ``LockLost``: the cluster could not be reached for ``ttl_s`` while waiting.
+        Entering the block raises ``Timeout`` after ``wait_s``, ``BadRequest`` if the keys are used for
+        something else, and ``LockLost`` if the cluster is unreachable for ``ttl_s`` during the wait.
         """
         return hold_lock(
             self,
@@ -155,10 +156,12 @@ class KvnodeClient(Keys):
         lock_delay_s: float = 15.0,
         on_lost: Callable[[], None] | None = None,
     ) -> AbstractAsyncContextManager[Lock]:
-        """Stand for election, and lead for the length of a block: a lock that names its holder.
+        """Campaign in a leader election, and be the leader for the duration of a block.
 
-        async with client.election("scheduler", "host-1"):
-            ...  # only one of all candidates is here
+            async with client.election("scheduler", "host-1"):
+                ...  # only one candidate runs this at a time
+
+        This is a ``lock`` whose value is ``candidate``, with the same arguments and errors.
         """
         return self.lock(
             name,
@@ -170,7 +173,9 @@ class KvnodeClient(Keys):
         )
 
     def watch_election(self, name: str) -> AsyncGenerator[str, None]:
-        """Yield who was elected, now and whenever that changes; an empty text while nobody is."""
+        """Yield the current leader of an election, and then each new one. An empty string means no
+        leader.
+        """
         return follow_holder(self, name)
 
     def session(
@@ -182,23 +187,24 @@ class KvnodeClient(Keys):
         lock_delay_s: float = 15.0,
         on_lost: Callable[[], None] | None = None,
     ) -> AbstractAsyncContextManager[Session]:
-        """Keep a session for the length of a block: keys that it holds are released with it.
+        """Hold a session for the duration of a block. The keys that it locks are released when it ends.
 
-            async with client.session(delete=True) as session:  # present as long as this program is
+            async with client.session(delete=True) as session:  # the key exists while this program runs
                 await client.put("workers/7", "10.0.0.7", acquire=session.session_id)
 
         Args:
-            name: Shown to people.
-            ttl_s: Without a renewal for so long, the session may end.
-            delete: Its end deletes the keys that it holds.
-            lock_delay_s: For so long nobody gets a key that it held when it was cut off.
-            on_lost: As for ``lock``; the block is interrupted, too.
+            name: A human-readable name for the session.
+            ttl_s: The session expires if it is not renewed within this time. Renewal is automatic.
+            delete: Delete the session's keys when it ends, instead of releasing them.
+            lock_delay_s: How long the session's keys cannot be locked after it is invalidated.
+            on_lost: Called when the session is lost. The block is also cancelled, and raises
+                ``LockLost``.
         """
         lease = Lease(self, name=name, ttl_s=ttl_s, delete=delete, lock_delay_s=lock_delay_s)
         return hold_session(lease, on_lost)
 
     def transaction(self) -> Transaction[Coroutine[Any, Any, tuple[KVPair, ...]]]:
-        """Begin a transaction; nothing is sent before its ``commit``.
+        """Start building a transaction. Nothing is sent until ``commit``.
 
         await client.transaction().put("a", "1").delete("b").commit()
         """
@@ -211,31 +217,32 @@ class KvnodeClient(Keys):
     # -- the cluster --------------------------------------------------------------------------------
 
     async def leader(self) -> str:
-        """Return the leader's peer address, ``host:port``; empty while there is none."""
+        """Return the leader's peer address as ``host:port``, or an empty string if there is no leader."""
         reply = await self.requester.ask("GET", "/v1/status/leader", safe=True)
         return results.parse_text(reply.body)
 
     async def members(self) -> tuple[Member, ...]:
-        """Return the nodes that the asked one knows, by name."""
+        """Return the members that the contacted node knows, sorted by name."""
         reply = await self.requester.ask("GET", "/v1/agent/members", safe=True)
         return results.parse_members(reply.body)
 
     async def raft_peers(self, *, stale: bool = False) -> tuple[RaftPeer, ...]:
-        """Return the Raft group's members, by name; ``stale`` works without a leader."""
+        """Return the Raft peers, sorted by name. With ``stale``, this works without a leader."""
         query = make_query(stale=stale)
         reply = await self.requester.ask("GET", "/v1/operator/raft/configuration", query, safe=True)
         return results.parse_peers(reply.body)
 
     async def transfer_leadership(self, node_id: str | None = None) -> None:
-        """Hand leadership to a voter, or to the most advanced one."""
+        """Transfer leadership to the given voter, by default the most up-to-date one."""
         query = make_query(id=node_id)
         await self.requester.ask("POST", "/v1/operator/raft/transfer-leader", query)
 
     async def remove_peer(
         self, *, node_id: str = "", address: str = "", readmit_s: float = 0
     ) -> None:
-        """Remove a member for good, by id or by peer address: exactly one of the two. No node of its name is
-        let in again for ``readmit_s``, at most 3600.
+        """Permanently remove a member. Pass exactly one of ``node_id`` and ``address``.
+
+        A node with the same name cannot rejoin for ``readmit_s`` seconds (at most 3600).
         """
         query = make_query(
             id=node_id or None,
@@ -320,7 +327,7 @@ class KvnodeClient(Keys):
 
 
 def _login(method: str | None, token_file: str | None) -> Login | None:
-    """Return how to log in; None: not at all."""
+    """Return the ``Login`` for an auth method, or None if none is configured."""
     if method is None:
         method = os.environ.get("KVNODE_AUTH_METHOD")
     if not method:

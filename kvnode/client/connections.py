@@ -1,4 +1,4 @@
-"""How every part of this package sends a request: aiohttp, without what it does by itself."""
+"""Sends requests with aiohttp, with its automatic retries, redirects and connection limit turned off."""
 
 from __future__ import annotations
 
@@ -21,24 +21,25 @@ from kvnode.net.keepalive import notice_lost_host
 
 @dataclass(frozen=True, slots=True)
 class Connections:
-    """Connections with the cluster's nodes, and how each request is sent.
+    """A pool of connections to the cluster's nodes.
 
-    - The number of connections has no bound: blocking queries, feeds and waiting for a lock keep theirs for
-      minutes, and behind aiohttp's limit of a hundred even the renewal of a session would wait.
-    - Every request is sent once, and no redirect is followed: ``Requester`` decides what is sent again.
-    - A connection breaks within seconds when the host at its other end is gone. Else a request on one that
-      was kept open would wait until its time is over, with none left to ask another node.
-    - A time-out before anything was sent is told from one after; see ``from_exception``.
+    - The number of connections is unlimited. Blocking queries, feeds and lock waits hold theirs for
+      minutes, and with aiohttp's limit of 100 even a session renewal would have to queue.
+    - Every request is sent once and redirects are not followed, because ``Requester`` decides about
+      retries.
+    - A connection fails within seconds if the remote host disappears. Otherwise a request on an idle
+      connection would use up its whole timeout, leaving none to try another node.
+    - A timeout before the request was sent is distinguished from one after; see ``from_exception``.
     """
 
     pool: aiohttp.ClientSession
-    """From ``open_pool``."""
+    """The session from ``open_pool``."""
     bases: Sequence[URL]
     """Base addresses of the nodes."""
     ssl: SSLContext | bool
-    """As aiohttp takes it."""
+    """The ``ssl`` argument for aiohttp."""
     server_name: str | None
-    """What certificates must be for; None: the host in the address."""
+    """The name to verify certificates against. None means the host in the address."""
     connect_timeout_s: float
 
     def request(
@@ -51,15 +52,15 @@ class Connections:
         body: Any = None,
         headers: Mapping[str, str] | None = None,
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        """Send one request; its response is read inside of ``async with``.
+        """Send one request. Read the response inside ``async with``.
 
         Args:
-            method: HTTP method.
-            url: Below one of ``bases``.
-            timeout_s: For all of it; None: no limit.
-            silence_s: For each piece of the answer; None: no limit.
-            body: As aiohttp takes it.
-            headers: Besides the usual ones.
+            method: The HTTP method.
+            url: A URL under one of ``bases``.
+            timeout_s: The timeout of the whole request, or None for no limit.
+            silence_s: The timeout of each read, or None for no limit.
+            body: The ``data`` argument for aiohttp.
+            headers: Additional headers.
         """
         return self.pool.request(
             method,
@@ -75,7 +76,7 @@ class Connections:
         )
 
     async def ask(self, request: Outgoing, timeout_s: float) -> Reply:
-        """See ``Sender``."""
+        """Send a request once, and return the response regardless of its status."""
         method, url, body, headers = request
         try:
             async with self.request(
@@ -93,16 +94,16 @@ class Connections:
 def open_pool(
     token: str = "", login: aiohttp.ClientMiddlewareType | None = None
 ) -> aiohttp.ClientSession:
-    """Open a pool of connections that keeps the promises of ``Connections``.
+    """Open an aiohttp session with the behaviour that ``Connections`` describes.
 
-    All requests show ``token``, or what ``login`` adds to them.
+    Every request carries ``token``, or the token that the ``login`` middleware adds.
     """
     trace = aiohttp.TraceConfig()
     trace.on_request_headers_sent.append(_note_sent)
-    trace.on_request_exception.append(_mark)
+    trace.on_request_exception.append(_mark_unsent)
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, socket_factory=_socket),
-        middlewares=(_once,) if login is None else (login, _once),
+        middlewares=(_prevent_retry,) if login is None else (login, _prevent_retry),
         trace_configs=[trace],
         headers={"X-Consul-Token": token} if token else None,
     )
@@ -110,16 +111,16 @@ def open_pool(
 
 def _socket(address: tuple[Any, ...]) -> socket.socket:
     family, kind, protocol, *_ = address
-    made = socket.socket(family, kind, protocol)
-    notice_lost_host(made)
-    return made
+    sock = socket.socket(family, kind, protocol)
+    notice_lost_host(sock)
+    return sock
 
 
 def from_exception(error: Exception, url: str) -> KvnodeError:
-    """Translate what aiohttp raised while ``url`` was asked."""
+    """Translate an exception that aiohttp raised during a request to ``url``."""
     match error:
         case aiohttp.InvalidURL():
-            return BadRequest(f"{url}: not an address")
+            return BadRequest(f"{url}: not a valid address")
         case aiohttp.ClientConnectorCertificateError():
             return not_connected(error.certificate_error, url)
         case aiohttp.ClientConnectorError():
@@ -129,7 +130,7 @@ def from_exception(error: Exception, url: str) -> KvnodeError:
         case TimeoutError() if getattr(error, _UNSENT, False):
             return Timeout(f"{url}: not connected in time", took_effect="no")
         case TimeoutError():
-            return Timeout(f"{url}: no answer in time", took_effect="unknown")
+            return Timeout(f"{url}: no response in time", took_effect="unknown")
         case (
             aiohttp.ClientPayloadError()
             | aiohttp.ClientOSError()
@@ -151,7 +152,7 @@ async def _note_sent(
     request.sent = True
 
 
-async def _mark(
+async def _mark_unsent(
     _session: aiohttp.ClientSession,
     request: SimpleNamespace,
     failure: aiohttp.TraceRequestExceptionParams,
@@ -160,12 +161,13 @@ async def _mark(
         setattr(failure.exception, _UNSENT, True)
 
 
-async def _once(
+async def _prevent_retry(
     request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
-    """Name a broken connection so that aiohttp does not send PUT and DELETE a second time by itself.
+    """Change the type of a connection error, so that aiohttp does not retry the request.
 
-    It does when a kept connection breaks, although the first may have been executed.
+    aiohttp resends PUT and DELETE when a reused connection breaks, although the first attempt may have
+    been applied.
     """
     try:
         return await send(request)

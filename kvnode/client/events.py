@@ -7,16 +7,16 @@ from typing import Final, NamedTuple
 from kvnode.errors import RemoteProtocolError
 
 BLOCK_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Longer events are refused."""
+"""The maximum size of an event."""
 
 
 class Event(NamedTuple):
     """One event."""
 
     name: str
-    """Empty: none was given."""
+    """The event type, or empty."""
     id: str
-    """Empty: none was given; the last one goes on to count."""
+    """The event ID. If it is empty, the previous ID still applies."""
     data: str
     comment: str
 
@@ -25,17 +25,17 @@ class EventParser:
     """Splits a stream of bytes into events; does no I/O."""
 
     def __init__(self) -> None:
-        """Start with nothing."""
+        """Create a parser with an empty buffer."""
         self._parts: list[bytes] = []
         self._size = 0
 
     def feed(self, data: bytes) -> list[Event]:
-        """Take bytes; return the events that they complete.
+        """Consume bytes, and return the events that they complete.
 
         Raises:
-            RemoteProtocolError: It is no stream of events.
+            RemoteProtocolError: An event is too large or is not valid UTF-8.
         """
-        if b"\n" not in data:  # a part of a large event: joined once, when its end is there
+        if b"\n" not in data:  # part of a large event, which is joined only once it is complete
             self._keep(data)
             return []
         text = b"".join((*self._parts, data))
@@ -48,7 +48,7 @@ class EventParser:
     def _keep(self, data: bytes) -> None:
         self._size += len(data)
         if self._size > BLOCK_BYTES_MAX:
-            raise RemoteProtocolError(f"an event of more than {BLOCK_BYTES_MAX} bytes")
+            raise RemoteProtocolError(f"an event is larger than {BLOCK_BYTES_MAX} bytes")
         self._parts.append(data)
 
 
@@ -57,7 +57,7 @@ def _parse(block: bytes) -> Event:
     try:
         lines = block.decode().split("\n")
     except UnicodeDecodeError as error:
-        raise RemoteProtocolError("an event is no UTF-8") from error
+        raise RemoteProtocolError("an event is not valid UTF-8") from error
     for line in lines:
         name, _, value = line.partition(":")
         if name in fields:

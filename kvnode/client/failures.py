@@ -1,7 +1,7 @@
-"""From failed connections and HTTP's status codes to ``kvnode.errors``.
+"""Translates connection failures and HTTP error responses to ``kvnode.errors``.
 
-The one question is always whether the request may have been executed (RC-58). Only a connection that was
-never made, and a server that says so, are a certain "no".
+Every error must state whether the request may have taken effect (RC-58). The result is a certain "no"
+only if the connection was never established, or if the server reports it.
 """
 
 from __future__ import annotations
@@ -32,39 +32,38 @@ from kvnode.errors import (
 from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
 
 _CERTAINLY_NOT = ("No cluster leader", "nothing was stored")
-"""Texts of servers that certainly did not execute the request: both Consul and kvnode answer with the first
-when there is no leader, kvnode ends every certain refusal with the second."""
+"""Messages that guarantee that a request was not applied. Consul and kvnode return the first when there
+is no leader, and kvnode appends the second to every other definite rejection.
+"""
 
 
 class AnswerLost(NotNow):
-    """An earlier try was executed, or may have been, and asking again does not tell how it ended."""
+    """An earlier attempt may have been applied, and a retry cannot reveal its result."""
 
     took_effect: TookEffect = "unknown"
 
 
 def not_connected(error: Exception, url: str) -> PeerUnreachable:
-    """Say why a connection could not be made."""
+    """Return the error for a connection that could not be established."""
     if isinstance(error, ssl.CertificateError):
-        why = _distrust(error)
+        why = _describe_certificate_error(error)
     elif isinstance(error, ssl.SSLError):
-        why = _no_tls(error)
+        why = _describe_tls_error(error)
     else:
-        number = (
-            getattr(error, "errno", None) or 0
-        )  # below 0: the resolver's, with a text of its own
+        # A negative number is a resolver error, which has its own message.
+        number = getattr(error, "errno", None) or 0
         reason = os.strerror(number) if number > 0 else getattr(error, "strerror", None) or error
         why = f"cannot connect: {reason}"
         if isinstance(error, ConnectionRefusedError):
-            asked = URL(
-                url
-            )  # with its port, even if nobody has written one: that may be the mistake
-            address = f"{asked.scheme}://{asked.host_subcomponent}:{asked.port}"
+            # Show the port even if it was implied, because it may be the mistake.
+            target = URL(url)
+            address = f"{target.scheme}://{target.host_subcomponent}:{target.port}"
             return ConnectionRefused(f"{address}: {why}", address=address)
     return PeerUnreachable(f"{url}: {why}", took_effect="no")
 
 
 def from_answer(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> KvnodeError:
-    """Translate an answer whose status is an error, and not the 404 of a missing key."""
+    """Translate an error response, other than the 404 of a missing key."""
     if status == 409 and url.path.endswith("/v1/txn"):
         if body.startswith(b"{"):
             return parse_failures(body)
@@ -119,7 +118,7 @@ def _from_code(code: str, text: str) -> KvnodeError | None:
 
 
 def _compacted(text: str) -> BadRequest:
-    """Read the numbers out of a refusal: an index outside of the window of history."""
+    """Parse the indexes from the error for an index outside the retained history."""
     old = re.match(r"index (\d+) is compacted: the history begins at (\d+)", text)
     if old is not None:
         index, oldest = int(old[1]), int(old[2])
@@ -131,19 +130,19 @@ def _compacted(text: str) -> BadRequest:
 
 
 def is_certainly_not(text: str) -> bool:
-    """Whether a refusal's text says that nothing happened."""
+    """Whether an error message guarantees that the request had no effect."""
     return any(sure in text for sure in _CERTAINLY_NOT)
 
 
-def _distrust(error: Exception) -> str:
-    """Say what is wrong with the server's certificate, and what to do."""
+def _describe_certificate_error(error: Exception) -> str:
+    """Describe a certificate verification failure and its remedy."""
     message = getattr(error, "verify_message", "") or str(error)
     if "mismatch" in message or "not valid for" in message:
         return f"its certificate is for another name ({message}); see --tls-server-name"
-    return f"its certificate is not trusted ({message}); --ca-file names the CA that it leads to"
+    return f"its certificate is not trusted ({message}); pass its CA with --ca-file"
 
 
-def _no_tls(error: OSError) -> str:
+def _describe_tls_error(error: OSError) -> str:
     reason = getattr(error, "reason", None) or str(error)
     if reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         return "it does not speak TLS; try http://"

@@ -26,27 +26,27 @@ from kvnode.client.routes import route_url, shown
 from kvnode.errors import NoLeader, NotNow, PeerUnreachable, RemoteProtocolError
 from kvnode.net.backoff import Backoff
 
-if TYPE_CHECKING:  # it takes long to load
+if TYPE_CHECKING:  # slow to import
     import aiohttp
 
     from kvnode.client.connections import Connections
 
 SILENCE_S: Final = 50.0
-"""A node that says nothing for three heartbeats is gone."""
+"""A node that sends nothing for three heartbeats is considered dead."""
 _PAUSE_S: Final = 0.1
 _PAUSE_MAX_S: Final = 3.0
 
 
 class ChangeFeed:
-    """The changes under a prefix: iterate over it, ``async for change in feed``.
+    """A stream of the changes under a prefix. Iterate with ``async for change in feed``.
 
-    ``KvnodeClient.changes`` makes them. Closed by ``aclose``, or as a context manager.
+    Create one with ``KvnodeClient.changes``. Close it with ``aclose``, or use it as a context manager.
 
     Attributes:
-        position: The id of the last event, heartbeats included: keep it, and give it as ``since`` to a
-            later feed. Empty before the first. It belongs to everything that was given out before.
-        ready: Whether everything up to the beginning has been given out.
-        reconnects: How often the feed went on at another connection.
+        position: The ID of the last event, including heartbeats, or empty before the first. It covers
+            every change yielded so far. Pass it as ``since`` to resume in a later feed.
+        ready: Whether the feed has caught up with the state at the time when it connected.
+        reconnects: How often the feed has reconnected.
     """
 
     def __init__(
@@ -64,9 +64,9 @@ class ChangeFeed:
         server_name: str | None = None,
         on_status: Callable[[NotNow | None], object] | None = None,
     ) -> None:
-        """Remember where to begin; nothing is connected yet. See ``KvnodeClient.changes``.
+        """Create the feed without connecting. See ``KvnodeClient.changes`` for the arguments.
 
-        ``session`` may be what opens one: it is called when the feed begins.
+        ``session`` can be a coroutine function that opens one. It is called when iteration starts.
         """
 
         async def connect() -> Connections:
@@ -88,15 +88,16 @@ class ChangeFeed:
         self.reconnects = 0
 
     def __aiter__(self) -> Self:
-        """Return itself: a feed has one position."""
+        """Return the feed itself, so all iterators share one position."""
         return self
 
     async def __anext__(self) -> Change:
-        """The next change. If this is interrupted, as by a time-out, the next call goes on from ``position``.
+        """Return the next change. After a cancellation or timeout, the next call resumes from
+        ``position``.
 
         Raises:
-            Compacted: The changes after ``position`` are not kept any more.
-            BadRequest: The server refuses to begin.
+            Compacted: The changes after ``position`` are no longer retained.
+            BadRequest: The server rejected the request.
         """
         try:
             return await anext(self._changes)
@@ -106,7 +107,7 @@ class ChangeFeed:
             raise
 
     async def __aenter__(self) -> Self:
-        """Return itself."""
+        """Return the feed."""
         return self
 
     async def __aexit__(
@@ -115,11 +116,11 @@ class ChangeFeed:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """End the stream."""
+        """Close the feed."""
         await self.aclose()
 
     async def aclose(self) -> None:
-        """End the stream. Idempotent."""
+        """Close the feed. Idempotent."""
         await self._changes.aclose()
 
     # -- the loop -----------------------------------------------------------------------------------

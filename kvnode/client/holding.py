@@ -1,8 +1,8 @@
-"""Sessions and locks that are held for the length of a block.
+"""Context managers for sessions and locks.
 
-Whoever enters one of these context managers holds it until the block ends. A task renews and watches it
-meanwhile. When it is lost, the block is interrupted at once, as by ``asyncio.timeout``, and ends with
-``LockLost``; a block that came to its end raises it as well, since its last steps may have been unprotected.
+While the block runs, a background task renews and watches the session. If the session or lock is lost,
+the block is cancelled immediately, as by ``asyncio.timeout``, and raises ``LockLost``. A block that has
+just finished raises it too, because its last steps may have run unprotected.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from kvnode.client.locks import WAIT_S, Lease, first_loss, lock_key, make_lock
 from kvnode.errors import KvnodeError, LockLost, NotNow, Timeout
 
 CLEAN_UP_S: Final = 5.0
-"""After so long without an answer the end of the session's time to live has to do."""
+"""The timeout for releasing a lock or destroying a session. After it, the session's TTL cleans up."""
 _PAUSE_S: Final = 1.0
 _ENDED: Final = "its block has ended"
 
 
 class Session:
-    """A session that this program holds. Any thread may ask it."""
+    """A session that this process holds. Its attributes and ``check`` are safe to use from any thread."""
 
     def __init__(self, session_id: str) -> None:
-        """Held from now on."""
+        """Wrap a session that has just been created."""
         self.session_id = session_id
-        """For ``acquire`` and ``release`` of ``put``, and for transactions."""
+        """The ID to pass as ``acquire`` or ``release`` to ``put``, and to transactions."""
         self.lost = ""
-        """Why it is not held any more; empty while it is."""
+        """The reason why the session or lock is no longer held. Empty while it is held."""
         self._process = os.getpid()
 
     def check(self) -> None:
-        """Do nothing while it is held.
+        """Check that the session or lock is still held.
 
         Raises:
-            LockLost: It is not, or this is a forked process, which nobody tells.
+            LockLost: It is no longer held, or this is a forked child, which is not notified of a loss.
         """
         if self.lost:
             raise LockLost(self.lost)
@@ -48,22 +48,24 @@ class Session:
 
 
 class Lock(Session):
-    """A lock that this program holds, by a session of its own."""
+    """A lock that this process holds through its own session."""
 
     def __init__(self, session_id: str, key: str, index: int) -> None:
-        """Held from now on."""
+        """Wrap a lock that has just been acquired."""
         super().__init__(session_id)
         self.key = key
         """The key that the session holds."""
         self.index = index
-        """Higher than that of every earlier holder: what the lock protects can refuse lower ones. Not where
-        several may hold it.
+        """A fencing token that is higher than that of every earlier holder.
+
+        The protected resource can reject requests with a lower token. This does not hold if ``limit``
+        is above 1.
         """
 
 
 @asynccontextmanager
 async def hold_session(lease: Lease, on_lost: Callable[[], None] | None) -> AsyncIterator[Session]:
-    """Keep a session for the length of a block."""
+    """Hold a session for the duration of a block."""
     async with living(lease):
         session = Session(lease.session_id)
         try:
@@ -85,7 +87,7 @@ async def hold_lock(
     lock_delay_s: float,
     on_lost: Callable[[], None] | None,
 ) -> AsyncIterator[Lock]:
-    """Wait for a lock, and hold it for the length of a block. See ``KvnodeClient.lock``."""
+    """Acquire a lock and hold it for the duration of a block. See ``KvnodeClient.lock``."""
     label = f"lock {name} at {socket.gethostname()}"
     lease = Lease(client, name=label, ttl_s=ttl_s, delete=limit > 1, lock_delay_s=lock_delay_s)
     held = make_lock(name, lease, limit, value)
@@ -93,9 +95,9 @@ async def hold_lock(
         try:
             async with _watched(Session(lease.session_id), lease.lost(), None):
                 if not await held.acquire(wait_s):
-                    raise Timeout(f"the lock {name} is held by somebody else", took_effect="no")
+                    raise Timeout(f"the lock {name} is held by another session", took_effect="no")
         except asyncio.CancelledError:
-            await _try(held.release())  # it may have been acquired just now
+            await _best_effort(held.release())  # it may have just been acquired
             raise
         lock = Lock(lease.session_id, held.key, held.index)
         try:
@@ -104,20 +106,22 @@ async def hold_lock(
         finally:
             if not lock.lost:
                 lock.lost = _ENDED
-                await _try(held.release())
+                await _best_effort(held.release())
 
 
 async def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
-    """Yield what the holder of a lock says of itself, now and whenever that changes; empty: nobody has it."""
+    """Yield the value of a lock's holder, now and whenever it changes. Empty means that the lock is
+    free.
+    """
     last, index = None, None
     while True:
         try:
-            answer = await client.read(lock_key(name), index=index, wait_s=WAIT_S)
+            response = await client.read(lock_key(name), index=index, wait_s=WAIT_S)
         except NotNow:
             index = None
             await asyncio.sleep(_PAUSE_S)
             continue
-        pair, index = answer.value, answer.index
+        pair, index = response.value, response.index
         holder = pair.value.decode(errors="replace") if pair is not None and pair.session else ""
         if holder != last:
             last = holder
@@ -126,25 +130,25 @@ async def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
 
 @asynccontextmanager
 async def living(lease: Lease) -> AsyncIterator[None]:
-    """Keep the session from the beginning of a block to its end; somebody has to renew it."""
+    """Create a session on entry and destroy it on exit. The caller must renew it."""
     try:
         await lease.begin()
         yield
     finally:
-        await _try(lease.end())
+        await _best_effort(lease.end())
 
 
 @asynccontextmanager
 async def _watched(
     session: Session, loss: Coroutine[Any, Any, str], on_lost: Callable[[], None] | None
 ) -> AsyncIterator[None]:
-    """Interrupt the block as soon as ``loss`` returns why."""
+    """Cancel the block as soon as ``loss`` returns a reason."""
 
-    def tell(watching: asyncio.Task[str]) -> None:
+    def on_loss(watching: asyncio.Task[str]) -> None:
         if not watching.cancelled():
             error = watching.exception()
             session.lost = watching.result() if error is None else str(error) or repr(error)
-            with suppress(RuntimeError):  # the block has ended just now
+            with suppress(RuntimeError):  # the block has just finished
                 block.reschedule(asyncio.get_running_loop().time())
             if on_lost is not None:
                 on_lost()
@@ -153,19 +157,19 @@ async def _watched(
     watching = asyncio.create_task(loss)
     try:
         async with block:
-            watching.add_done_callback(tell)
+            watching.add_done_callback(on_loss)
             yield
     except TimeoutError:
         if not block.expired():
-            raise  # the block's own
+            raise  # raised by the block itself
     finally:
-        watching.remove_done_callback(tell)
+        watching.remove_done_callback(on_loss)
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
     session.check()
 
 
-async def _try(cleaning: Coroutine[Any, Any, None]) -> None:
+async def _best_effort(cleaning: Coroutine[Any, Any, None]) -> None:
     with suppress(KvnodeError, TimeoutError):
         async with asyncio.timeout(CLEAN_UP_S):
             await cleaning

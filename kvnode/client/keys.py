@@ -1,4 +1,4 @@
-"""The routes of keys as methods: reading, writing, following and going back."""
+"""The key-value methods of ``KvnodeClient``."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from kvnode.client.routes import (
 )
 from kvnode.errors import NotNow
 
-if TYPE_CHECKING:  # with aiohttp
+if TYPE_CHECKING:  # slow to import
     from kvnode.client.feed import ChangeFeed
 
 _SHORT = b"\0base64:"
@@ -31,17 +31,17 @@ _SHORT = b"\0base64:"
 
 
 class Keys:
-    """What ``KvnodeClient`` does with keys."""
+    """The base class of ``KvnodeClient`` with its key-value methods."""
 
     def __init__(self, requester: Requester) -> None:
-        """Keep by whom to ask."""
+        """Use ``requester`` for all requests."""
         self.requester = requester
-        """For routes that have no method here."""
+        """Sends requests. Use it directly for routes that have no method."""
 
     async def get(
         self, key: str, *, consistency: Consistency = "default", ttl: bool = False
     ) -> KVPair | None:
-        """Return the pair, or None when there is no such key; with ``ttl`` how long it lives, too."""
+        """Return a key's pair, or None if it does not exist. With ``ttl``, also fetch the key's TTL."""
         return (await self.read(key, consistency=consistency, ttl=ttl)).value
 
     async def read(
@@ -53,14 +53,15 @@ class Keys:
         wait_s: float = 0,
         ttl: bool = False,
     ) -> Answer[KVPair | None]:
-        """Return the pair with the answer's index.
+        """Read a key with the response's index and metadata, optionally as a blocking query.
 
         Args:
             key: The key.
-            consistency: How fresh; ``stale`` asks the node's own state.
-            index: Wait until the key's index is above this one (blocking query); None: do not wait.
-            wait_s: How long to wait, at most 600; 0: the server's default, 300.
-            ttl: Ask how long the key lives.
+            consistency: The consistency mode. ``stale`` reads the node's local state, even without a
+                leader.
+            index: Block until the key's index exceeds this one. None returns immediately.
+            wait_s: The maximum time to block, up to 600. 0 uses the server's default of 300.
+            ttl: Also fetch the key's TTL.
         """
         query = make_query(
             consistency,
@@ -80,15 +81,17 @@ class Keys:
     async def list(
         self, prefix: str = "", *, consistency: Consistency = "default"
     ) -> tuple[KVPair, ...]:
-        """Return every pair whose key begins with ``prefix``, in byte order; empty when none does."""
+        """Return all pairs whose key begins with ``prefix``, in byte order."""
         reply = await self._read(prefix, make_query(consistency, recurse=True))
         return results.parse_pairs(reply.items)
 
     async def keys(
         self, prefix: str = "", *, separator: str = "", consistency: Consistency = "default"
     ) -> tuple[str, ...]:
-        """Return the keys under ``prefix`` in byte order, cut after the first ``separator`` that follows
-        it, each cut key once.
+        """Return the keys that begin with ``prefix``, in byte order.
+
+        With ``separator``, each key is truncated after the first separator that follows the prefix, and
+        duplicates are removed.
         """
         query = make_query(consistency, keys=True, separator=separator or None)
         return results.parse_keys((await self._read(prefix, query)).items)
@@ -99,9 +102,9 @@ class Keys:
         )
 
     async def history(self, key: str, *, limit: int = 20) -> History:
-        """Return a key's newest revisions, at most ``limit`` (1 to 1000); none: nothing is known of it."""
+        """Return up to ``limit`` (1 to 1000) of a key's newest revisions. The result may be empty."""
         query = make_query(history=True, limit=limit)
-        reply = await self.requester.ask_kvnode("a history", kv_path(named(key)), query)
+        reply = await self.requester.ask_kvnode("key history", kv_path(named(key)), query)
         return History(
             revisions=results.parse_revisions(reply.items),
             complete=reply.headers.get("X-Kvnode-More") != "true",
@@ -109,25 +112,26 @@ class Keys:
         )
 
     async def get_as_of(self, key: str, index: int) -> KVPair | None:
-        """Return the pair as it was when ``index`` had been applied, or None when there was none.
+        """Return a key's pair as of ``index``, or None if the key did not exist then.
 
         Raises:
-            Compacted: The index is outside of the window of changes that are kept.
+            Compacted: The index is outside the retained history.
         """
         query = make_query(as_of=index)
-        reply = await self.requester.ask_kvnode("a history", kv_path(named(key)), query)
+        reply = await self.requester.ask_kvnode("key history", kv_path(named(key)), query)
         return next(iter(results.parse_pairs(reply.items)), None)
 
     async def roll_back(self, key: str, index: int) -> bool:
-        """Write what a key was at ``index``, value and flags; delete it if there was none then.
+        """Restore the value and flags that a key had at ``index``, or delete the key if it did not
+        exist then.
 
-        Who holds it goes on to hold it; LockIndex becomes 0, as by any plain write.
+        A session that holds the key keeps it. ``LockIndex`` becomes 0, as with any plain write.
 
         Returns:
-            False when the key was changed by somebody else meanwhile; nothing was written then.
+            False if the key was changed concurrently. Nothing is written in that case.
 
         Raises:
-            Compacted: As ``get_as_of``.
+            Compacted: The index is outside the retained history.
         """
         then, now = await self.get_as_of(key, index), await self.get(key)
         if then is None:
@@ -144,22 +148,25 @@ class Keys:
         stale: bool = False,
         on_status: Callable[[NotNow | None], object] | None = None,
     ) -> ChangeFeed:
-        """Follow every change under a prefix: each once, in order, over all addresses, for ever.
+        """Stream every change under a prefix, in order and exactly once, with failover between
+        addresses.
 
             async with client.changes("app/") as feed:
                 async for change in feed:
-                    ...  # change.key, change.new, change.old; keep feed.position to go on later
+                    ...  # change.key, change.new, change.old; save feed.position to resume later
 
         Args:
-            prefix: Empty for all keys.
-            since: Go on behind this index or event id; None: from now on.
-            initial: First give out what there is (``Change.by`` is ``initial``). If that breaks off it
-                begins again, so that keys may come twice before ``feed.ready``. Not with ``since``.
-            stale: Begin at a node's own state, also without a leader.
+            prefix: The key prefix. Empty matches all keys.
+            since: Resume after this index or event ID. None streams only new changes.
+            initial: First yield the existing keys, with ``Change.by`` set to ``initial``. If that phase
+                is interrupted it restarts, so a key can appear twice before ``feed.ready``. Ignored
+                with ``since``.
+            stale: Start from a node's local state, even without a leader.
             on_status: Called with the error whenever a connection fails and is retried, and with None
                 whenever a connection has caught up.
 
-        Raises (while iterating): ``Compacted``, ``BadRequest``. Anything else is tried again.
+        Iteration can raise ``Compacted`` and ``BadRequest``. Temporary failures are retried
+        indefinitely.
         """
         kv_path(prefix)
         from kvnode.client.feed import ChangeFeed
@@ -187,12 +194,13 @@ class Keys:
         reverse: bool = False,
         consistency: Consistency = "default",
     ) -> Page[KVPair]:
-        """Return at most ``limit`` pairs behind the key ``after``, in byte order or backwards.
+        """Return up to ``limit`` pairs after the key ``after``, in byte order or in reverse. Requires
+        kvnode.
 
-        Each page is of the moment at which it was read. Only kvnode has pages.
+        Each page reflects the state at the time when it was read.
         """
         query = make_query(consistency, recurse=True, limit=limit, after=after, reverse=reverse)
-        reply = await self.requester.ask_kvnode("pages", kv_path(prefix), query)
+        reply = await self.requester.ask_kvnode("pagination", kv_path(prefix), query)
         return Page(items=results.parse_pairs(reply.body), next_after=_next_after(reply))
 
     async def key_page(
@@ -205,7 +213,7 @@ class Keys:
         separator: str = "",
         consistency: Consistency = "default",
     ) -> Page[str]:
-        """Return at most ``limit`` keys as ``keys`` does, behind ``after``."""
+        """Return up to ``limit`` keys after the key ``after``: a paginated ``keys``. Requires kvnode."""
         query = make_query(
             consistency,
             keys=True,
@@ -214,15 +222,15 @@ class Keys:
             reverse=reverse,
             separator=separator or None,
         )
-        reply = await self.requester.ask_kvnode("pages", kv_path(prefix), query)
+        reply = await self.requester.ask_kvnode("pagination", kv_path(prefix), query)
         return Page(items=results.parse_keys(reply.body), next_after=_next_after(reply))
 
     async def count(
         self, prefix: str = "", *, separator: str = "", consistency: Consistency = "default"
     ) -> int:
-        """Return how many keys begin with ``prefix``; with ``separator``, how many cut ones."""
+        """Return the number of keys that ``keys`` would return. Requires kvnode."""
         query = make_query(consistency, keys=True, count=True, separator=separator or None)
-        reply = await self.requester.ask_kvnode("counts", kv_path(prefix), query)
+        reply = await self.requester.ask_kvnode("counting keys", kv_path(prefix), query)
         return results.parse_number(reply.body)
 
     async def put(
@@ -239,19 +247,20 @@ class Keys:
         """Store a value.
 
         Args:
-            key: Not empty, no leading slash.
-            value: Bytes, or text that is stored as UTF-8.
-            flags: Any number below 2^64; a write without flags clears them.
-            cas: Write only if the pair's ``modify_index`` is this; 0: only if there is no such key.
-            ttl_s: For how many seconds the key lives; None: until it is deleted. Only kvnode has this.
-            acquire: Write only if this session, by its id, can hold the key; it does from then on.
-            release: Write only if this session holds the key; it does not any more.
+            key: The key. It must not be empty or begin with a slash.
+            value: Bytes, or a string that is stored as UTF-8.
+            flags: An unsigned 64-bit integer to store with the value. Every write replaces it.
+            cas: Write only if the pair has this ``modify_index``. 0 writes only if the key does not
+                exist.
+            ttl_s: Delete the key after this many seconds. Requires kvnode.
+            acquire: A session ID. Lock the key for this session, and write only if that succeeds.
+            release: A session ID. Unlock the key, and write only if this session holds it.
 
         Returns:
-            False when a condition was not met; nothing was written then.
+            False if a condition was not met. Nothing is written in that case.
         """
         if ttl_s is not None:
-            await self.requester.require_kvnode("keys that live for a time")
+            await self.requester.require_kvnode("a key TTL")
         query = make_query(
             flags=flags or None,
             cas=cas,
@@ -269,21 +278,21 @@ class Keys:
     async def add(
         self, key: str, delta: int = 1, *, cas: int | None = None, ttl_s: float | None = None
     ) -> int | None:
-        """Add to the decimal number that a key holds; a missing key counts as 0. Only kvnode has this.
+        """Atomically add to the decimal integer in a key. A missing key counts as 0. Requires kvnode.
 
         Args:
-            key: Not empty, no leading slash.
-            delta: From -2^63 to 2^63-1, and so must the result be.
-            cas: As of ``put``.
-            ttl_s: For how many seconds the key lives from now on; None: its time goes on as it was.
+            key: The key. It must not be empty or begin with a slash.
+            delta: The amount to add. It and the result must fit a signed 64-bit integer.
+            cas: Add only if the pair has this ``modify_index``. 0 adds only if the key does not exist.
+            ttl_s: A new TTL in seconds. None leaves the current one running.
 
         Returns:
-            The new number; None when ``cas`` did not fit.
+            The new value, or None if the compare-and-set failed.
 
         Raises:
-            BadRequest: The value is no number, or the result is out of range; nothing was changed.
+            BadRequest: The value is not an integer, or the result is out of range. Nothing was changed.
         """
-        await self.requester.require_kvnode("counters")
+        await self.requester.require_kvnode("a counter")
         body = await self._write(
             "PUT", named(key), make_query(add=delta, cas=cas, ttl=milliseconds(ttl_s))
         )
@@ -292,36 +301,37 @@ class Keys:
     async def copy(
         self, source: str, target: str, *, recurse: bool = False, overwrite: bool = False
     ) -> int:
-        """Copy a key, or all that begin with ``source``, in one step. Only kvnode has this.
+        """Atomically copy a key, or with ``recurse`` all keys with the prefix ``source``. Requires
+        kvnode.
 
         Returns:
-            How many keys were copied.
+            The number of keys copied.
 
         Raises:
-            BadRequest: There is no such source, a target exists and ``overwrite`` is not given, or it is too
-                much for one step; nothing was changed.
+            BadRequest: The source does not exist, a target exists and ``overwrite`` is False, or the
+                copy exceeds the size limit. Nothing was changed.
         """
         return await self._transfer("copy", source, target, recurse, overwrite)
 
     async def move(
         self, source: str, target: str, *, recurse: bool = False, overwrite: bool = False
     ) -> int:
-        """As ``copy``, and delete the source in the same step. Locked keys are not moved."""
+        """Atomically move a key or a prefix. It works like ``copy``, but locked keys cannot be moved."""
         return await self._transfer("move", source, target, recurse, overwrite)
 
     async def _transfer(
         self, verb: str, source: str, target: str, recurse: bool, overwrite: bool
     ) -> int:
-        await self.requester.require_kvnode("copies and moves in one step")
+        await self.requester.require_kvnode("an atomic copy or move")
         query = make_query(recurse=recurse, overwrite=overwrite, **{verb: source})
         reply = await self.requester.ask("PUT", kv_path(target), query, once=True)
         return number_in(reply.headers, "X-Kvnode-Count")
 
     async def delete(self, key: str, *, cas: int | None = None) -> bool:
-        """Delete a key; True also when there was none.
+        """Delete a key. With ``cas``, delete it only if it has this ``modify_index``.
 
         Returns:
-            False when ``cas`` did not fit; nothing was deleted then.
+            False if the compare-and-set failed. Deleting a missing key returns True.
         """
         return results.parse_truth(await self._write("DELETE", named(key), make_query(cas=cas)))
 

@@ -1,11 +1,12 @@
-"""Locks held by a running process: a session that is renewed, a mutex, a semaphore.
+"""The protocols for sessions, mutexes and semaphores.
 
-The keys, their flags and the document of the semaphore are those of Consul's own Go client and of
-``consul lock``, so that both exclude each other.
+The keys, their flags and the semaphore's document are those of Consul's Go client and ``consul lock``,
+so kvnode's and Consul's clients exclude each other.
 
-What is promised is what a lease can promise: ``lost`` returns before anybody else can have got the lock, as
-far as the clocks of this process and of the leader run alike. A paused process notices nothing: let the
-protected resource check a fencing number (``docs/concepts/sessions-and-locks.md``).
+The guarantee is that of a lease: ``lost`` returns before another client can acquire the lock, provided
+that the clocks of this process and of the leader run at the same rate. A paused process cannot notice a
+loss, so the protected resource should check a fencing token
+(``docs/concepts/sessions-and-locks.md``).
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ LOCK_FLAGS: Final = 3304740253564472344
 SEMAPHORE_FLAGS: Final = 16210313421097356768
 LOCK_KEY: Final = ".lock"
 WAIT_S: Final = 15.0
-"""How long one blocking query waits."""
+"""The wait time of one blocking query."""
 SHORTEST_WAIT_S: Final = 0.01
-"""The server would take 0 for its own default, and aiohttp for no limit."""
+"""A wait of 0 would mean the default to the server, and no limit to aiohttp."""
 LOCK_DELAY_PAUSE_S: Final = 1.0
-"""Between two tries while the key is nobody's, and cannot be had: its lock-delay runs."""
+"""The retry interval while a key is free but cannot be acquired because of its lock-delay."""
 
 
 class Lease:
@@ -40,14 +41,14 @@ class Lease:
     def __init__(
         self, client: Keys, *, name: str, ttl_s: float, delete: bool, lock_delay_s: float
     ) -> None:
-        """Nothing is begun yet.
+        """Prepare the session without creating it.
 
         Args:
-            client: Whom to ask.
-            name: Shown to people.
-            ttl_s: After so long without a renewal it may end.
-            delete: Its end deletes the keys that it holds, and does not only release them.
-            lock_delay_s: For how long nobody gets a key that it held when it was cut off.
+            client: The client.
+            name: A human-readable name for the session.
+            ttl_s: The session expires if it is not renewed within this time.
+            delete: Delete the session's keys when it ends, instead of releasing them.
+            lock_delay_s: How long the session's keys cannot be locked after it is invalidated.
         """
         self.client = client
         self._document: dict[str, Any] = {
@@ -72,13 +73,13 @@ class Lease:
         reply = await self.client.requester.ask("PUT", "/v1/session/create", body=body)
         self.session_id = parse_session(reply.body)
         self.valid_until = began + self._ttl_s
-        if loop.time() > began + self._ttl_s / 3:  # it had to be asked for again and again
+        if loop.time() > began + self._ttl_s / 3:  # retries used up much of the TTL
             with suppress(KvnodeError):
                 await self._renew(loop.time() + self._ttl_s)
 
     async def _renew(self, deadline: float) -> bool:
-        """Return whether the session still lives; it does so for its time to live from now on."""
-        asked = asyncio.get_running_loop().time()
+        """Renew the session for another TTL. Return False if it no longer exists."""
+        sent_at = asyncio.get_running_loop().time()
         reply = await self.client.requester.ask(
             "PUT",
             f"/v1/session/renew/{self.session_id}",
@@ -89,24 +90,24 @@ class Lease:
         )
         if reply.status == 404:
             return False
-        self.valid_until = asked + self._ttl_s
+        self.valid_until = sent_at + self._ttl_s
         if self.on_renewed is not None:
             self.on_renewed(self.valid_until)
         return True
 
     async def lost(self) -> str:
-        """Renew until the session has ended, or may have; return why."""
+        """Keep renewing the session. Return the reason once it has ended or may have expired."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(min(self._ttl_s / 3, max(0.0, self.valid_until - loop.time())))
             if loop.time() > self.valid_until - SHORTEST_WAIT_S:
                 return f"the session could not be renewed for {self._ttl_s:g} s"
-            with suppress(KvnodeError):  # which does not say that the session has ended
+            with suppress(KvnodeError):  # a failed request does not mean that the session has ended
                 if not await self._renew(self.valid_until):
                     return "the session has ended"
 
     async def ended(self) -> str:
-        """Wait until the cluster says that the session has ended; return it."""
+        """Wait until the cluster reports that the session has ended, and return the reason."""
 
         def why(reply: Reply) -> str:
             return "the session has ended" if reply.body.strip() in (b"[]", b"null") else ""
@@ -116,9 +117,10 @@ class Lease:
     async def first_reason(
         self, path: str, why_lost: Callable[[Reply], str], query: Query = ()
     ) -> str:
-        """Read again after every change, until ``why_lost`` returns a text; return it.
+        """Watch a route with blocking queries until ``why_lost`` returns a reason, and return it.
 
-        Without an answer nobody said that anything is lost: ``lost`` says how long that may go on.
+        Errors are retried, because they do not prove a loss. ``lost`` limits how long an outage can
+        last.
         """
         index: int | None = None
         while True:
@@ -133,10 +135,10 @@ class Lease:
             index = number_in(reply.headers, "X-Consul-Index")
 
     async def _watch(self, path: str, index: int | None, query: Query) -> Reply:
-        """Read, and with an index wait for a change.
+        """Read a route, as a blocking query if ``index`` is given.
 
-        A node that hangs is given up early enough to learn from another one that something is lost, before
-        others can get it.
+        The deadline is short enough to fail over from a hung node and learn of a loss before another
+        client can acquire the lock.
         """
         wait_s = min(WAIT_S, self._ttl_s / 2)
         held_s = 0.0 if index is None else wait_s * 17 / 16
@@ -156,18 +158,18 @@ class Lease:
 
 
 class Held(Protocol):
-    """A lock of either kind."""
+    """The interface of ``Mutex`` and ``Semaphore``."""
 
     index: int
-    """Log index at which the session took ``key``; 0 before it has the lock."""
+    """The log index at which the session locked ``key``, or 0 before the lock is acquired."""
 
     @property
     def key(self) -> str:
-        """What the session holds."""
+        """The key that the session locks."""
         ...
 
     async def acquire(self, wait_s: float | None = None) -> bool:
-        """Wait until the lock is held, or for ``wait_s`` while others hold it; return whether it is held.
+        """Wait for the lock, for at most ``wait_s`` if given. Return whether it was acquired.
 
         Raises:
             BadRequest: The keys are used for something else.
@@ -175,7 +177,7 @@ class Held(Protocol):
         ...
 
     async def lost(self) -> str:
-        """Wait until it is not held any more; return why."""
+        """Wait until the lock is lost, and return the reason."""
         ...
 
     async def release(self) -> None:
@@ -183,11 +185,11 @@ class Held(Protocol):
         ...
 
 
-class _Patience:
-    """How long to go on trying."""
+class _Deadline:
+    """The deadline for acquiring a lock."""
 
     def __init__(self, wait_s: float | None) -> None:
-        """None: for ever."""
+        """Start the clock. None means no deadline."""
         self._loop = asyncio.get_running_loop()
         self._end = math.inf if wait_s is None else self._loop.time() + wait_s
 
@@ -196,7 +198,7 @@ class _Patience:
         return self._end - self._loop.time()
 
     async def pause(self) -> bool:
-        """Return whether to try again, after a pause."""
+        """Sleep before a retry. Return False if the deadline has passed."""
         left_s = self.left_s
         if left_s <= 0:
             return False
@@ -210,10 +212,10 @@ def lock_key(name: str) -> str:
 
 
 class Mutex:
-    """One holder at a time."""
+    """A lock with one holder at a time."""
 
     def __init__(self, prefix: str, lease: Lease, value: bytes = b"") -> None:
-        """``<prefix>/.lock`` is the key; ``value`` tells others who holds it."""
+        """Use the key ``<prefix>/.lock``. ``value`` identifies the holder to other clients."""
         self._client = lease.client
         self.key = lock_key(prefix)
         self.index = 0
@@ -222,17 +224,17 @@ class Mutex:
 
     async def acquire(self, wait_s: float | None = None) -> bool:
         """See ``Held``."""
-        patience = _Patience(wait_s)
+        wait_limit = _Deadline(wait_s)
         index: int | None = None
         while True:
             try:
-                answer = await self._client.read(
+                response = await self._client.read(
                     self.key,
                     consistency="consistent",
                     index=index,
-                    wait_s=min(WAIT_S, max(patience.left_s, SHORTEST_WAIT_S)),
+                    wait_s=min(WAIT_S, max(wait_limit.left_s, SHORTEST_WAIT_S)),
                 )
-                pair = answer.value
+                pair = response.value
                 index = None
                 if pair is not None and pair.flags != LOCK_FLAGS:
                     raise BadRequest(f"{self.key} is not used as a lock")
@@ -240,20 +242,20 @@ class Mutex:
                     self.index = pair.modify_index
                     return True
                 if pair is not None and pair.session:
-                    if patience.left_s <= 0:
+                    if wait_limit.left_s <= 0:
                         return False
-                    index = answer.index
+                    index = response.index
                     continue
                 if await _put(
                     self._client, self.key, self._value, acquire=self._lease.session_id,
                     flags=LOCK_FLAGS,
                 ):  # fmt: skip
-                    continue  # read at which index
-                if not await patience.pause():
+                    continue  # read the key again to learn the fencing token
+                if not await wait_limit.pause():
                     return False
             except NotNow:
                 index = None
-                if not await patience.pause():
+                if not await wait_limit.pause():
                     raise
 
     async def lost(self) -> str:
@@ -277,10 +279,10 @@ class Mutex:
 
 
 class Semaphore:
-    """At most ``limit`` holders at a time."""
+    """A lock with at most ``limit`` holders at a time."""
 
     def __init__(self, prefix: str, lease: Lease, limit: int, value: bytes) -> None:
-        """All holders must give the same ``limit``."""
+        """Use the keys under ``prefix``. All holders must use the same ``limit``."""
         self._client = lease.client
         self._prefix = prefix.strip("/") + "/"
         self._lease = lease
@@ -302,26 +304,28 @@ class Semaphore:
             acquire=self._lease.session_id,
             flags=SEMAPHORE_FLAGS,
         ):
-            raise RemoteProtocolError(f"{self.key} cannot be locked, although nobody else knows it")
-        patience = _Patience(wait_s)
+            raise RemoteProtocolError(
+                f"{self.key} cannot be locked, although only this session uses it"
+            )
+        wait_limit = _Deadline(wait_s)
         index: int | None = None
         while True:
             try:
-                pairs, found = await self._list(index, patience.left_s)
+                pairs, found = await self._list(index, wait_limit.left_s)
                 index = None
                 lock, holders = self._read(pairs)
                 if self._lease.session_id in holders:
                     self.index = next(pair.modify_index for pair in pairs if pair.key == self.key)
                     return True
                 if len(holders) >= self._limit:
-                    if patience.left_s <= 0:
+                    if wait_limit.left_s <= 0:
                         return False
                     index = found
                     continue
                 await self._write(lock, [*holders, self._lease.session_id])
             except NotNow:
                 index = None
-                if not await patience.pause():
+                if not await wait_limit.pause():
                     raise
 
     async def lost(self) -> str:
@@ -331,11 +335,11 @@ class Semaphore:
             pairs = parse_pairs(reply.items)
             try:
                 _, holders = self._read(pairs)
-            except BadRequest as error:  # somebody else has written there
+            except BadRequest as error:  # another client has overwritten the key
                 return str(error)
             if self._lease.session_id in holders:
                 return ""
-            return f"{self._prefix}{LOCK_KEY} does not name this holder any more"
+            return f"{self._prefix}{LOCK_KEY} no longer lists this holder"
 
         query = [("recurse", ""), ("consistent", "")]
         return await self._lease.first_reason(kv_path(self._prefix), why, query)
@@ -354,7 +358,7 @@ class Semaphore:
             await self._client.delete(pairs[0].key, cas=pairs[0].modify_index)
 
     def _read(self, pairs: Sequence[KVPair]) -> tuple[KVPair | None, list[str]]:
-        """Return the lock's entry, and those of its holders whose sessions still live."""
+        """Return the semaphore's pair, and its holders whose sessions are still alive."""
         alive = {pair.session for pair in pairs if pair.session}
         lock = next((pair for pair in pairs if pair.key == self._prefix + LOCK_KEY), None)
         if lock is None:
@@ -394,22 +398,22 @@ class Semaphore:
 
 
 def make_lock(name: str, lease: Lease, limit: int, value: bytes) -> Held:
-    """Return a lock that ``limit`` may hold at a time; nobody is asked yet.
+    """Return a mutex if ``limit`` is 1, and otherwise a semaphore. No request is sent.
 
     Raises:
-        BadRequest: It has no name, or nobody may hold it.
+        BadRequest: The name is empty, or the limit is below 1.
     """
     if not name.strip("/"):
         raise BadRequest("a lock needs a name")
     if limit < 1:
-        raise BadRequest(f"{limit} can hold no lock: the limit is at least 1")
+        raise BadRequest(f"the limit of a lock must be at least 1, not {limit}")
     if limit == 1:
         return Mutex(name, lease, value)
     return Semaphore(name, lease, limit, value)
 
 
 async def first_loss(*losses: Callable[[], Coroutine[Any, Any, str]]) -> str:
-    """Wait until the first of them returns why something is lost; return it."""
+    """Run the watchers concurrently, and return the reason from the first one that finishes."""
     tasks = [asyncio.create_task(loss()) for loss in losses]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -437,4 +441,4 @@ async def _put(client: Keys, key: str, value: bytes, *, flags: int, **conditions
 
 
 def _holder(pair: KVPair | None) -> str:
-    return "nobody" if pair is None or not pair.session else f"session {pair.session}"
+    return "no session" if pair is None or not pair.session else f"session {pair.session}"

@@ -1,7 +1,8 @@
-"""Programs that log in by what they are: a pod by its token, which Kubernetes puts into a file and renews.
+"""Logs in through an auth method, typically with the service account token that Kubernetes mounts in a
+pod.
 
-An auth method of the cluster gives an access token for it (docs/operations/acls.md). A new one is asked
-for when half of its life is over, or when the cluster does not know it any more.
+The cluster exchanges that bearer token for an ACL token (docs/operations/acls.md). The client logs in
+again when half of the ACL token's lifetime has passed, or when the cluster no longer knows the token.
 """
 
 from __future__ import annotations
@@ -21,34 +22,34 @@ from kvnode.client.results import parse_token
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied
 from kvnode.text.decoding import decode_text
 
-if TYPE_CHECKING:  # it takes long to load, and whoever calls this has done so
+if TYPE_CHECKING:  # slow to import
     import aiohttp
 
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"
-"""Where every pod finds the token of its service account."""
+"""The path of the service account token in a pod."""
 ANSWER_S: Final = 10.0
 AGAIN_S: Final = 10.0
-"""Between two tries to renew a token that still counts."""
+"""The interval between attempts to renew a token that is still valid."""
 
 
 class Login:
-    """Shows an access token with every request: a middleware of aiohttp."""
+    """An aiohttp middleware that logs in and adds the ACL token to every request."""
 
     def __init__(self, method: str, token_file: str) -> None:
-        """Nothing is read yet.
+        """Prepare the login without reading the file.
 
         Args:
-            method: Name of the auth method.
-            token_file: What proves who this program is.
+            method: The name of the auth method.
+            token_file: The file with the bearer token.
         """
         self._method = method
         self._token_file = token_file
         self._renewing = asyncio.Lock()
         self._secret = ""
         self._renew_s = self._end_s = 0.0
-        """Loop times."""
-        self._at: aiohttp.ClientRequest | None = None
-        """What was sent where the token comes from."""
+        """The times of renewal and expiry, on the event loop's clock."""
+        self._issuer: aiohttp.ClientRequest | None = None
+        """A request to the node that issued the token. The logout uses its address and TLS settings."""
 
     async def __call__(
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
@@ -64,19 +65,21 @@ class Login:
         if self._secret == secret:
             self._secret = ""
         if isinstance(request.body, AsyncIterablePayload):
-            return response  # its body is gone
+            return response  # a streamed body cannot be sent again
         request.headers["X-Consul-Token"] = await self._current(request)
         return await send(request)
 
     async def log_out(self) -> None:
-        """End the token. Without an answer, its own end has to do."""
-        request, secret, self._secret = self._at, self._secret, ""
+        """Revoke the token. If the request fails, the token expires by itself."""
+        request, secret, self._secret = self._issuer, self._secret, ""
         if request is not None and secret:
             with suppress(KvnodeError):
-                await self._ask(request, "logout", b"", secret)
+                await self._post(request, "logout", b"", secret)
 
     async def _current(self, request: aiohttp.ClientRequest) -> str:
-        """Return the token; log in if need be. While the old one counts, only one request waits for that."""
+        """Return the token, logging in if necessary. While the old token is valid, only one request
+        waits.
+        """
         if self._is_due():
             async with self._renewing:
                 if self._is_due():
@@ -101,23 +104,23 @@ class Login:
         try:
             proof = decode_text(await asyncio.to_thread(Path(self._token_file).read_bytes))
         except (OSError, ValueError) as error:
-            raise BadRequest(f"nothing to log in with: {error}") from error
-        asked = asyncio.get_running_loop().time()
+            raise BadRequest(f"cannot read the bearer token for the login: {error}") from error
+        sent_at = asyncio.get_running_loop().time()
         document = {"AuthMethod": self._method, "BearerToken": proof.strip()}
-        answer = await self._ask(request, "login", json.dumps(document).encode())
-        self._secret, lives_s = parse_token(answer)
-        self._at = request
-        self._renew_s, self._end_s = asked + lives_s / 2, asked + lives_s
+        content = await self._post(request, "login", json.dumps(document).encode())
+        self._secret, lives_s = parse_token(content)
+        self._issuer = request
+        self._renew_s, self._end_s = sent_at + lives_s / 2, sent_at + lives_s
 
-    async def _ask(
+    async def _post(
         self, request: aiohttp.ClientRequest, what: str, body: bytes, secret: str = ""
     ) -> bytes:
-        """Ask the node that ``request`` is for."""
+        """Send a login or logout to the node that ``request`` is addressed to."""
         import aiohttp
 
         from kvnode.client.connections import from_exception, open_pool
 
-        url = _beside(request.url, f"/v1/acl/{what}")
+        url = _sibling_url(request.url, f"/v1/acl/{what}")
         try:
             async with (
                 open_pool(secret) as pool,
@@ -130,26 +133,28 @@ class Login:
                     timeout=aiohttp.ClientTimeout(total=ANSWER_S),
                 ) as response,
             ):
-                answer = await response.read()
+                content = await response.read()
                 if is_success(response.status, response.headers):
-                    return answer
-                failure = from_answer(url, response.status, response.headers, answer)
+                    return content
+                failure = from_answer(url, response.status, response.headers, content)
         except (aiohttp.ClientError, TimeoutError) as error:
             failure = from_exception(error, str(url.origin()))
         if isinstance(failure, PermissionDenied):
-            raise PermissionDenied(f"the auth method {self._method} lets nobody in here: {failure}")
+            raise PermissionDenied(f"the auth method {self._method} denied the login: {failure}")
         if isinstance(failure, NotNow):
-            failure.took_effect = "no"  # the request itself was not sent
+            failure.took_effect = "no"  # the caller's request was not sent
         raise failure
 
 
 def login_of(method: str, token_file: str | None) -> Login:
-    """Return how to log in by an auth method; a file that is not given comes from the environment."""
+    """Return the ``Login`` for an auth method. The token file defaults to the environment's or the
+    pod's.
+    """
     if token_file is None:
         token_file = os.environ.get("KVNODE_AUTH_TOKEN_FILE", "") or SERVICE_ACCOUNT
     return Login(method, token_file)
 
 
-def _beside(url: URL, path: str) -> URL:
-    """Return another route of the same node."""
+def _sibling_url(url: URL, path: str) -> URL:
+    """Return the URL of another route on the same node."""
     return url.with_path(url.raw_path.partition("/v1/")[0] + path, encoded=True)

@@ -1,8 +1,8 @@
-"""An event loop in a thread of its own, for programs without one.
+"""An event loop in a background thread, for synchronous programs.
 
-Each process has its own: a fork takes no threads along. What it does take along, connections and the loop's
-own files, belongs to the parent, and closing it in the child would disturb the parent. So the child leaves it
-alone: the frame of the thread that is not there any more refers to it for ever.
+Each process needs its own, because threads do not survive a fork. The connections and file descriptors
+that a child inherits belong to the parent, and closing them in the child would disturb the parent. The
+child never closes them: the frame of the vanished thread keeps them referenced.
 """
 
 from __future__ import annotations
@@ -21,44 +21,44 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 STOP_S: Final = 10.0
-"""How long the end may take: locks are released meanwhile."""
+"""The timeout for stopping the thread, which includes releasing locks."""
 
 
 class LoopThread:
     """Runs coroutines for other threads."""
 
     def __init__(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """``close`` is the last thing that runs on the loop."""
+        """Create the loop without starting it. ``close`` is the last coroutine that runs on it."""
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(_Workers(thread_name_prefix="kvnode client"))
         self._close = close
         self._stopped = asyncio.Event()
         self._process = os.getpid()
-        # A daemon: one that nobody closed must not keep the interpreter from its end.
+        # A daemon thread, so that a client that was never closed does not block the interpreter's exit.
         self._thread = threading.Thread(target=self._serve, name="kvnode client", daemon=True)
 
     def start(self) -> None:
-        """Begin; what was given to ``run`` before is waiting."""
+        """Start the thread. Coroutines that were submitted earlier run now."""
         self._thread.start()
 
     def discard(self) -> None:
-        """Instead of ``start``."""
+        """Close the loop of a thread that was never started."""
         self._loop.close()
 
     def stop(self) -> None:
-        """Cancel what still runs, and end the thread. Idempotent; does nothing in a forked child."""
+        """Cancel all tasks and stop the thread. Idempotent; does nothing in a forked child."""
         if self._process == os.getpid() and self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._stopped.set)
-            if threading.current_thread() is not self._thread:  # which may collect garbage, too
+            if threading.current_thread() is not self._thread:  # a finalizer can run in that thread
                 self._thread.join(STOP_S)
 
     @property
     def is_gone(self) -> bool:
-        """Whether nothing can run any more: it was stopped, or belongs to the process that was forked."""
+        """Whether the loop is unusable because it was stopped or belongs to the parent of a fork."""
         return self._process != os.getpid() or self._loop.is_closed()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Wait for the result. An interrupt, such as Ctrl-C, cancels the work."""
+        """Run a coroutine and wait for its result. An interrupt such as Ctrl-C cancels it."""
         future = self._submit(work)
         try:
             return future.result()
@@ -92,10 +92,11 @@ class LoopThread:
         try:
             yield value
         finally:
-            is_ours = self._process == os.getpid()  # not in a child that was forked meanwhile
+            # false in a child that was forked inside the block
+            is_ours = self._process == os.getpid()
             if is_ours and not staying.done():
                 self._loop.call_soon_threadsafe(left.set)
-                # Its own thread gets here as it collects garbage, and would wait for itself.
+                # Garbage collection can run this in the loop's thread, which would wait for itself.
                 if threading.current_thread() is not self._thread:
                     wait([staying])
         if is_ours:
@@ -106,10 +107,14 @@ class LoopThread:
     def _submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         if threading.current_thread() is self._thread:
             work.close()
-            raise RuntimeError("a call-back of this client cannot wait for it: use another thread")
-        if self.is_gone:  # where it would wait for ever
+            raise RuntimeError(
+                "a callback cannot call the client synchronously; use another thread"
+            )
+        if self.is_gone:  # the call would block forever
             work.close()
-            raise RuntimeError("the client was closed since, or the process forked: begin anew")
+            raise RuntimeError(
+                "the client was closed or the process has forked; start the operation again"
+            )
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def _serve(self) -> None:
@@ -124,25 +129,25 @@ class LoopThread:
         try:
             await self._close()
         finally:
-            await _cancel_others()  # who came meanwhile
+            await _cancel_others()  # tasks that were submitted meanwhile
             await self._loop.shutdown_asyncgens()
 
 
 class _Workers(ThreadPoolExecutor):
-    """Looks up names and reads files for the loop, also at the interpreter's end.
+    """The loop's executor for DNS lookups and file reads, which also works during interpreter shutdown.
 
-    Locks are released then, but no thread can be started any more.
+    Locks are released at that point, but threads can no longer be started.
     """
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Call a function in another thread, or else in this one."""
+        """Call a function in a worker thread, or in this thread if none can be started."""
         try:
             return super().submit(fn, *args, **kwargs)
         except RuntimeError:
             done: Future[T] = Future()
             try:
                 done.set_result(fn(*args, **kwargs))
-            except Exception as error:  # noqa: BLE001 - handed on
+            except Exception as error:  # noqa: BLE001 - passed to the future
                 done.set_exception(error)
             return done
 

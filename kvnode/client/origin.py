@@ -1,7 +1,8 @@
-"""Recognizes who answered: kvnode, Consul, or a proxy in between.
+"""Determines whether a response comes from kvnode, Consul or a proxy.
 
-A 404 is "no such key" only when kvnode or Consul says so: both send the index with it. What anybody else
-answers becomes an error that names the address, never a page of HTML and never an empty result.
+A 404 means "no such key" only if it comes from kvnode or Consul, which both send an index with it. A
+response from any other server becomes an error that names the address, never an HTML page or an empty
+result.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from kvnode.client.routes import shown
 _TITLE = re.compile(r"<(title|h1)[^>]*>(.*?)</\1", re.IGNORECASE | re.DOTALL)
 _TEXT_BYTES_MAX = 2000
 _WANTS_TLS = "Client sent an HTTP request to an HTTPS server."
-"""What servers written in Go say, and kvnode with them."""
+"""The response of Go servers, and of kvnode, to plain HTTP on an HTTPS port."""
 
 
 def is_nothing_there(status: int, headers: Mapping[str, str], body: bytes) -> bool:
-    """Whether kvnode or Consul says that there is no such key or session."""
+    """Whether kvnode or Consul reports that a key or session does not exist."""
     return status == 404 and ("X-Consul-Index" in headers or body.startswith(b"Session id "))
 
 
@@ -34,63 +35,69 @@ def is_denied_list(headers: Mapping[str, str]) -> bool:
 
 
 def is_consuls(headers: Mapping[str, str]) -> bool:
-    """Whether Consul itself answered a read: it ignores parameters that only kvnode has."""
+    """Whether a read was served by Consul, which ignores kvnode's additional parameters."""
     return "X-Consul-Index" in headers and "X-Kvnode-Node" not in headers
 
 
 def is_success(status: int, headers: Mapping[str, str]) -> bool:
-    """Whether the request was carried out.
+    """Whether the request succeeded.
 
-    A page for people, such as the one to log in at, comes from somebody else: no route that is asked here
-    has one.
+    An HTML page, such as a proxy's login form, is not a success, because no route that the client uses
+    returns one.
     """
-    return 200 <= status < 300 and not _is_page(headers)
+    return 200 <= status < 300 and not _is_html(headers)
 
 
 def number_in(headers: Mapping[str, str], name: str) -> int:
-    """Return a header's number; 0 when there is none."""
+    """Return the integer in a header, or 0 if it is missing or malformed."""
     text = headers.get(name, "")
     return int(text) if text.isascii() and text.isdigit() else 0
 
 
 def text_of(body: bytes) -> str:
-    """Return what an answer says, as far as it is worth reading."""
+    """Return the beginning of a response body as a string."""
     return body[:_TEXT_BYTES_MAX].decode(errors="replace").strip()
 
 
 def explain(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> str:
-    """Return a refusal as a sentence: the server's own, or one that names the cause."""
+    """Return the message for an error response: the server's own, or one that names the likely cause."""
     text = text_of(body)
     if text == _WANTS_TLS:
-        return f"{text[:-1]}: write its address as {url.with_scheme('https').origin()}"
-    page = text[:1] == "<" or _is_page(headers)
+        return f"{text[:-1]}: use the address {url.with_scheme('https').origin()}"
+    page = text[:1] == "<" or _is_html(headers)
     ours = any(name.lower().startswith(("x-kvnode-", "x-consul-")) for name in headers)
     if text and not page and (status != 404 or (ours and not text.startswith("Invalid URL path"))):
         return text
     where = shown(url)
     if 300 <= status < 400:
-        return f"{where} redirects to {headers.get('Location', 'elsewhere')}: give the address that answers"
-    said = _said(status, text, page=page)
+        return f"{where} redirects to {headers.get('Location', 'elsewhere')}: use the final address"
+    status_line = _status_line(status, text, page=page)
     if status == 404 or status < 300:
         return (
-            f"{where}: no kvnode or Consul that knows this route answers there ({said}); check the address "
-            "and its path"
+            f"{where}: the server is not kvnode or Consul, or does not have this route ({status_line}); "
+            "check the address and its path"
         )
     odd = next((c for c in unquote(url.raw_path) if not c.isprintable()), "")
     if status == 400 and odd and not text:
         name = unicodedata.name(odd, "control character").lower()
-        return f"the server takes no key with a character that is not printable: U+{ord(odd):04X}, {name}"
-    return f"{where}: {said}"
+        return f"the server rejects keys with a non-printable character: U+{ord(odd):04X}, {name}"
+    return f"{where}: {status_line}"
 
 
-def _is_page(headers: Mapping[str, str]) -> bool:
+def _is_html(headers: Mapping[str, str]) -> bool:
     return headers.get("Content-Type", "").startswith("text/html")
 
 
-def _said(status: int, text: str, *, page: bool) -> str:
-    """``HTTP 502 Bad Gateway``, and the title of a page if that says more."""
+def _status_line(status: int, text: str, *, page: bool) -> str:
+    """Return a status line such as ``HTTP 502 Bad Gateway``, with the body or page title if it adds
+    detail.
+    """
     phrase = HTTPStatus(status).phrase if status in set(HTTPStatus) else ""
-    said = f"HTTP {status} {phrase}".strip()
+    status_line = f"HTTP {status} {phrase}".strip()
     title = _TITLE.search(text) if page else None
     shown = " ".join(html.unescape(title[2]).split()) if title else "" if page else text
-    return said if not shown or shown.lower() in said.lower() else f"{said}: {shown[:200]}"
+    return (
+        status_line
+        if not shown or shown.lower() in status_line.lower()
+        else f"{status_line}: {shown[:200]}"
+    )

@@ -1,6 +1,7 @@
-"""Requests by the standard library alone, each over a connection of its own.
+"""Sends requests with only the standard library, each on a new connection.
 
-For programs that send a few and must start at once: aiohttp takes longer to load than they run.
+It is for short-lived programs that send a few requests, and would spend most of their time importing
+aiohttp.
 """
 
 from __future__ import annotations
@@ -25,81 +26,81 @@ _HEAD_BYTES_MAX: Final = 1 << 20
 
 
 class PlainSender:
-    """See ``Sender``; nothing stays open."""
+    """A ``Sender`` that closes its connection after each request."""
 
     def __init__(
         self, ssl: SSLContext | bool, server_name: str | None, connect_timeout_s: float, token: str
     ) -> None:
-        """Arguments as for ``Connections`` and ``open_pool``."""
+        """Store the connection settings, which mean the same as in ``Connections`` and ``open_pool``."""
         self._ssl = ssl
         self._server_name = server_name
         self._connect_timeout_s = connect_timeout_s
         self._token = token
 
     async def ask(self, request: Outgoing, timeout_s: float) -> Reply:
-        """See ``Sender``."""
+        """Send a request once, and return the response regardless of its status."""
         where = str(request.url.origin())
         writer = None
         try:
             async with asyncio.timeout(timeout_s):
                 reader, writer = await self._connect(request.url, where)
-                writer.write(self._written(request))
+                writer.write(self._serialize(request))
                 return await _read(reader)
         except TimeoutError as error:
             if writer is None:
                 raise Timeout(f"{where}: not connected in time", took_effect="no") from error
-            raise Timeout(f"{where}: no answer in time", took_effect="unknown") from error
+            raise Timeout(f"{where}: no response in time", took_effect="unknown") from error
         except (OSError, EOFError) as error:
             why = "the server closed it" if isinstance(error, EOFError) else error
             raise PeerUnreachable(
                 f"{where}: the connection broke: {why}", took_effect="unknown"
             ) from error
         except (ValueError, asyncio.LimitOverrunError) as error:
-            raise RemoteProtocolError(f"{where}: no answer of HTTP: {error}") from error
+            raise RemoteProtocolError(f"{where}: invalid HTTP response: {error}") from error
         finally:
             if writer is not None:
-                writer.transport.abort()  # all was read, or nobody wants it
+                writer.transport.abort()  # the response was read completely, or is no longer needed
 
     async def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing, because no connection stays open."""
 
     async def _connect(self, url: URL, where: str) -> tuple[StreamReader, StreamWriter]:
         """Try each of the host's addresses."""
-        assert url.host is not None, "an address has one"
+        assert url.host is not None, "base_url requires a host"
         loop = asyncio.get_running_loop()
-        failure = PeerUnreachable(f"{where}: it has no address", took_effect="no")
+        failure = PeerUnreachable(f"{where}: the host name has no address", took_effect="no")
         try:
             found = await loop.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
-        except (OSError, ValueError) as error:  # UnicodeError: a name that cannot be one
+        except (OSError, ValueError) as error:  # UnicodeError for an invalid host name
             raise not_connected(error, where) from error
         for family, kind, protocol, _, address in found:
-            made = socket.socket(family, kind, protocol)
+            sock = socket.socket(family, kind, protocol)
             try:
-                made.setblocking(False)
-                notice_lost_host(made)
+                sock.setblocking(False)
+                notice_lost_host(sock)
                 async with asyncio.timeout(self._connect_timeout_s):
-                    await loop.sock_connect(made, address)
-                return await self._opened(made, url)
+                    await loop.sock_connect(sock, address)
+                return await self._opened(sock, url)
             except TimeoutError:
-                made.close()
+                sock.close()
                 failure = PeerUnreachable(f"{where}: cannot connect in time", took_effect="no")
             except OSError as error:
-                made.close()
+                sock.close()
                 failure = not_connected(error, where)
             except BaseException:
-                made.close()
+                sock.close()
                 raise
         raise failure
 
-    async def _opened(self, made: socket.socket, url: URL) -> tuple[StreamReader, StreamWriter]:
+    async def _opened(self, sock: socket.socket, url: URL) -> tuple[StreamReader, StreamWriter]:
         if url.scheme != "https":
-            return await asyncio.open_connection(sock=made, limit=_HEAD_BYTES_MAX)
+            return await asyncio.open_connection(sock=sock, limit=_HEAD_BYTES_MAX)
         name = self._server_name or (url.host or "").rstrip(".")
         return await asyncio.open_connection(
-            sock=made, limit=_HEAD_BYTES_MAX, ssl=self._ssl, server_hostname=name
+            sock=sock, limit=_HEAD_BYTES_MAX, ssl=self._ssl, server_hostname=name
         )
 
-    def _written(self, request: Outgoing) -> bytes:
+    def _serialize(self, request: Outgoing) -> bytes:
         method, url, body, headers = request
         lines = {
             "Host": url.host_port_subcomponent or "",
@@ -117,11 +118,11 @@ class PlainSender:
 
 
 async def _read(reader: StreamReader) -> Reply:
-    """Read one answer.
+    """Read one response.
 
     Raises:
-        EOFError: It is incomplete.
-        ValueError: It is none.
+        EOFError: The response is incomplete.
+        ValueError: The response is not valid HTTP.
     """
     first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode(errors="replace").split("\r\n")
     version, _, rest = first.partition(" ")
@@ -133,7 +134,7 @@ async def _read(reader: StreamReader) -> Reply:
         name, _, value = line.partition(":")
         headers.add(name.strip(), value.strip())
     if headers.get("Transfer-Encoding", "").lower() == "chunked":
-        body = b"".join([piece async for piece in _pieces(reader)])
+        body = b"".join([piece async for piece in _chunks(reader)])
     elif "Content-Length" in headers:
         body = await reader.readexactly(int(headers["Content-Length"]))
     else:
@@ -141,6 +142,6 @@ async def _read(reader: StreamReader) -> Reply:
     return Reply(status, headers, body)
 
 
-async def _pieces(reader: StreamReader) -> AsyncGenerator[bytes, None]:
+async def _chunks(reader: StreamReader) -> AsyncGenerator[bytes, None]:
     while size := int((await reader.readuntil(b"\n")).partition(b";")[0], 16):
         yield (await reader.readexactly(size + 2))[:-2]

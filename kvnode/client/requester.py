@@ -1,4 +1,4 @@
-"""Sends requests to a cluster: to the next node when one cannot be reached, again when that is safe."""
+"""Sends requests to a cluster, with failover between nodes and retries where they are safe."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from kvnode.errors import (
 )
 from kvnode.net.backoff import Backoff
 
-if TYPE_CHECKING:  # with aiohttp, which takes long to load
+if TYPE_CHECKING:  # aiohttp is slow to import
     import aiohttp
 
     from kvnode.client.connections import Connections
@@ -36,28 +36,28 @@ if TYPE_CHECKING:  # with aiohttp, which takes long to load
 _CONNECTIONS = "kvnode.client.connections"
 _PAUSE_S = 0.1
 _PAUSE_MAX_S = 2.0
-_FROM_THE_LOG = (409, 422)
-"""Refusals that a write got where it was executed, so that they count for every try of it."""
+_APPLIED_STATUSES = (409, 422)
+"""Status codes that result from applying a write, and therefore hold for all of its attempts."""
 
 
 class Sender(Protocol):
     """Sends one request, once."""
 
     async def ask(self, request: Outgoing, timeout_s: float) -> Reply:
-        """Return the answer, whatever its status.
+        """Return the response, regardless of its status.
 
         Raises:
-            KvnodeError: There is none.
+            KvnodeError: No response was received.
         """
         ...
 
     async def close(self) -> None:
-        """Close what is open."""
+        """Close any open connections."""
         ...
 
 
 class Requester:
-    """Knows the cluster's addresses, and which request may be sent a second time."""
+    """Chooses the node for each request, and decides whether a failed request can be retried."""
 
     def __init__(
         self,
@@ -71,10 +71,10 @@ class Requester:
         token: str = "",
         login: Login | None = None,
     ) -> None:
-        """Keep the addresses; nothing is connected yet. Arguments as for ``KvnodeClient``.
+        """Create the requester without connecting. The arguments are those of ``KvnodeClient``.
 
         Raises:
-            BadRequest: An address is malformed, or a file of ``tls`` cannot be used.
+            BadRequest: An address is malformed, or a TLS file cannot be used.
         """
         if not addresses:
             raise BadRequest("no address given")
@@ -83,40 +83,42 @@ class Requester:
         self.connect_timeout_s = connect_timeout_s
         self._patient = patient
         secure = any(base.scheme == "https" for base in self.bases)
-        # Read once: for a renewed certificate a new client is needed.
+        # The files are read once, so a renewed certificate requires a new client.
         self.ssl = (tls or ClientTls()).context() if secure else True
         self.server_name = (tls.server_name if tls is not None else "") or None
         self._idempotent = idempotent
         self._token = token
         self._login = login
         self._is_kvnode: bool | None = None
-        """Whether the servers know idempotency keys; None: nobody has answered yet."""
-        self._finding_out = asyncio.Lock()
+        """Whether the servers are kvnode and support idempotency keys. None until the first response."""
+        self._detecting = asyncio.Lock()
         self._preferred = 0
         self._connections: Connections | None = None
         self._plain: PlainSender | None = None
 
     def be_plain(self) -> None:
-        """Send each request over a connection of its own, without aiohttp: for programs that send few."""
+        """Send each request on a new connection without aiohttp, which suits programs that send only a
+        few.
+        """
         if self._login is None and not any(base.user for base in self.bases):
             self._plain = PlainSender(
                 self.ssl, self.server_name, self.connect_timeout_s, self._token
             )
 
     def expect_many(self) -> None:
-        """Keep connections open from now on."""
+        """Switch to pooled connections, which undoes ``be_plain``."""
         self._plain = None
 
     async def load(self) -> None:
-        """Import what connections need: in another thread, since the first time it takes a moment."""
+        """Import aiohttp in another thread, because the first import would stall the event loop."""
         if self._plain is None and _CONNECTIONS not in sys.modules:
             await asyncio.to_thread(import_module, _CONNECTIONS)
 
     async def open(self) -> Connections:
-        """Return the open connections; open one if need be."""
+        """Return the connection pool, creating it if necessary."""
         if self._connections is None:
             await self.load()
-        if self._connections is None:  # still
+        if self._connections is None:  # another task may have created it meanwhile
             from kvnode.client.connections import Connections, open_pool
 
             self._connections = Connections(
@@ -129,7 +131,7 @@ class Requester:
         return self._connections
 
     async def pool(self) -> aiohttp.ClientSession:
-        """Return what the open connections are kept in."""
+        """Return the pool's aiohttp session."""
         return (await self.open()).pool
 
     async def close(self) -> None:
@@ -156,19 +158,21 @@ class Requester:
         deadline: float | None = None,
         try_s: float = math.inf,
     ) -> Reply:
-        """Send a request until it is answered, and only where that is safe more than once.
+        """Send a request and return its response, retrying where that is safe.
 
         Args:
-            method: HTTP method.
-            path: Encoded path.
-            query: Parameters in order.
-            body: Body of a write.
-            safe: Nothing changes by asking, so every failure may be tried again.
-            once: The route takes an ``Idempotency-Key``, so a kvnode may be asked again after any failure.
-            wait_s: How long the server was asked to hold the request; it may take a sixteenth more (RC-65).
-            missing_is_an_answer: 404 means "no such key" here, if kvnode or Consul says so.
-            deadline: Loop time at which to give up; None: as the client was told.
-            try_s: After so long without an answer the next address is asked, if there are several.
+            method: The HTTP method.
+            path: The percent-encoded path.
+            query: The query parameters, in order.
+            body: The request body.
+            safe: The request is idempotent, so every failure can be retried.
+            once: The route accepts an ``Idempotency-Key``, so every failure can be retried against
+                kvnode.
+            wait_s: The wait time of a blocking query. The server may add up to 1/16 of it (RC-65).
+            missing_is_an_answer: Return a 404 from kvnode or Consul as a response instead of raising
+                it.
+            deadline: The event-loop time at which to give up. Defaults to the client's timeout.
+            try_s: The timeout of one attempt if there are several addresses.
         """
         loop = asyncio.get_running_loop()
         if deadline is None:
@@ -178,7 +182,7 @@ class Requester:
         backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         unreachable = 0
         doubtful = False
-        refusal = ""
+        reason = ""
         first_query, started = query, loop.time()
         while True:
             number = self._preferred
@@ -189,43 +193,44 @@ class Requester:
                 left_s = min(left_s, try_s)
             try:
                 reply = _unless_denied(url, await self._once(request, left_s))
-                answered = is_success(reply.status, reply.headers)
-                if answered or (missing_is_an_answer and is_nothing_there(*reply)):
+                succeeded = is_success(reply.status, reply.headers)
+                if succeeded or (missing_is_an_answer and is_nothing_there(*reply)):
                     if reply.headers.get("X-Consul-KnownLeader") == "false":
-                        self._move_on(number)  # the node may be cut off from the others
+                        self._fail_over(number)  # the node may be cut off from the others
                     return reply
                 raise _failure(url, reply, may_be_done=doubtful and not safe)
             except AnswerLost:
                 raise
             except NotNow as error:
-                self._move_on(number)
+                self._fail_over(number)
                 unreachable += isinstance(error, PeerUnreachable)
                 if safe:
                     error.took_effect = "no"
-                refusal = _carry_reason(error, refusal)
+                reason = _carry_reason(error, reason)
                 if not self._patient and unreachable >= len(self.bases):
                     raise
                 pause_s = backoff.next()
                 doubtful = doubtful or error.took_effect == "unknown"
                 if doubtful:
-                    error.took_effect = "unknown"  # whatever became of this last try
+                    error.took_effect = "unknown"  # regardless of the outcome of this last attempt
                 again = safe or not doubtful or (once and self._is_kvnode is not False)
                 if not again or loop.time() + pause_s >= deadline:
                     raise
-                if doubtful and not safe and not await self._knows_keys(deadline):
+                if doubtful and not safe and not await self._supports_idempotency(deadline):
                     raise
                 await asyncio.sleep(pause_s)
-                if loop.time() >= deadline:  # late: aiohttp would take nothing left for no limit
+                # aiohttp would treat a timeout of 0 or less as no limit
+                if loop.time() >= deadline:
                     raise
                 query = _shorten_wait(first_query, wait_s, loop.time() - started)
 
-    def _move_on(self, number: int) -> None:
-        """Prefer the address after this one, unless another request has moved on already."""
+    def _fail_over(self, number: int) -> None:
+        """Prefer the next address, unless another request has already switched."""
         if self._preferred == number:
             self._preferred = (number + 1) % len(self.bases)
 
-    async def _knows_keys(self, deadline: float) -> bool:
-        """Whether the servers execute a write with an ``Idempotency-Key`` once, as kvnodes do."""
+    async def _supports_idempotency(self, deadline: float) -> bool:
+        """Whether the servers apply a write with an ``Idempotency-Key`` at most once, as kvnode does."""
         if self._is_kvnode is None:
             try:
                 await self.ask("GET", "/v1/status/leader", safe=True, deadline=deadline)
@@ -234,18 +239,22 @@ class Requester:
         return self._is_kvnode is True
 
     async def require_kvnode(self, feature: str) -> None:
-        """Refuse to send a write that another server would take for a plain one: it would lose the value."""
-        async with self._finding_out:
+        """Raise ``BadRequest`` unless the server is kvnode. Consul would treat the request as a plain
+        write.
+        """
+        async with self._detecting:
             if self._is_kvnode is None:
                 await self.ask("GET", "/v1/status/leader", safe=True)
         if self._is_kvnode is False:
-            raise BadRequest(f"only kvnode has {feature}, and the server is none: nothing was sent")
+            raise BadRequest(f"{feature} requires a kvnode server; nothing was sent")
 
     async def ask_kvnode(self, feature: str, path: str, query: Sequence[tuple[str, str]]) -> Reply:
-        """Read what only kvnode can tell: Consul would answer as if nothing had been asked."""
+        """Send a read that requires kvnode. Consul would ignore its parameters, so its response is an
+        error.
+        """
         reply = await self.ask("GET", path, query, safe=True, missing_is_an_answer=True)
         if is_consuls(reply.headers):
-            raise BadRequest(f"only kvnode has {feature}, and Consul answered")
+            raise BadRequest(f"{feature} requires a kvnode server, but this is Consul")
         return reply
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
@@ -253,7 +262,7 @@ class Requester:
         reply = await sender.ask(request, timeout_s)
         if "X-Kvnode-Node" in reply.headers:
             self._is_kvnode = True
-        elif reply.status < 400:  # else it may be a proxy's own answer
+        elif reply.status < 400:  # an error may come from a proxy
             self._is_kvnode = False
         return reply
 
@@ -284,7 +293,7 @@ def _shorten_wait(
 
 
 def _unless_denied(url: URL, reply: Reply) -> Reply:
-    """Return a reply, or raise ``PermissionDenied`` for a list that the token's rules have emptied."""
+    """Return the reply, or raise ``PermissionDenied`` if ACLs filtered every key out of a list."""
     if is_denied_list(reply.headers):
         prefix = url.path.partition("/v1/kv/")[2]
         raise PermissionDenied(f"Permission denied: no key under {prefix!r} may be read")
@@ -292,8 +301,8 @@ def _unless_denied(url: URL, reply: Reply) -> Reply:
 
 
 def _failure(url: URL, reply: Reply, *, may_be_done: bool) -> KvnodeError:
-    """Return what a reply means, when an earlier try of the same write may have been executed, too."""
+    """Return the error for a reply. ``may_be_done`` means that an earlier attempt may have been applied."""
     failure = from_answer(url, *reply)
-    if may_be_done and isinstance(failure, BadRequest) and reply.status not in _FROM_THE_LOG:
-        return AnswerLost(f"{failure}; an earlier try may have been executed")
+    if may_be_done and isinstance(failure, BadRequest) and reply.status not in _APPLIED_STATUSES:
+        return AnswerLost(f"{failure}; an earlier attempt may have been applied")
     return failure

@@ -1,7 +1,7 @@
-"""What the client returns: plain values, parsed and checked once.
+"""The client's result types, and the parsers that build them from responses.
 
-Every ``parse_…`` raises ``RemoteProtocolError`` for an answer that is not what the API promises. The text
-repeats no answer that may hold values: they may be secrets.
+Every ``parse_…`` function raises ``RemoteProtocolError`` for a malformed response. The message never
+quotes a response that can contain values, because they may be secrets.
 """
 
 from __future__ import annotations
@@ -22,45 +22,45 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KVPair:
-    """A stored key (Consul kv API)."""
+    """A stored key with its value and metadata."""
 
     key: str
     value: bytes
-    """Empty for an empty value, which the JSON writes as null."""
+    """The value. An empty value, which is null in the API's JSON, is ``b""``."""
     flags: int
-    """Any number below 2^64 that the writer gave; 0 when it gave none."""
+    """An unsigned 64-bit integer that the writer stored with the value; 0 by default."""
     create_index: int
     modify_index: int
-    """Log index of the last write; give it as ``cas`` to write only if nobody else did meanwhile."""
+    """The log index of the last write. Pass it as ``cas`` to write only if the key is unchanged."""
     lock_index: int
-    """How often the key was locked."""
+    """The number of times that the key was locked."""
     session: str | None
-    """Who holds the lock; None when nobody does."""
+    """The ID of the session that holds the lock, or None."""
     ttl: str = ""
-    """How long it lives, such as ``1h30m0s``; empty: until it is deleted, or nobody asked."""
+    """The key's TTL, such as ``1h30m0s``. Empty if it has none, or if the read did not request it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer(Generic[T]):
-    """A read's result with what the server said about it."""
+    """The result of a read, with the metadata of the response."""
 
     value: T
     index: int
-    """Give it as ``index`` of the next read to wait for a change."""
+    """Pass it as ``index`` to the next read to wait for a change."""
     known_leader: bool
     last_contact_ms: int
-    """How long ago the answering node last heard a leader; 0 for linearizable reads."""
+    """The time since the serving node's last contact with the leader; 0 for linearizable reads."""
     node: str
-    """Name of the node that answered; empty when it does not say."""
+    """The name of the node that served the read, or empty if the server does not report it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page(Generic[T]):
-    """A part of a list."""
+    """One page of a listing."""
 
     items: tuple[T, ...]
     next_after: str | None
-    """Give it as ``after`` for the next page; None: this was the last one."""
+    """Pass it as ``after`` to get the next page. None on the last page."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,9 +76,9 @@ class Member:
     datacenter: str
     build: str
     read_replica: bool = False
-    """Never votes."""
+    """Whether the member is a read replica, which never votes."""
     version: str = ""
-    """Of kvnode, while ``build`` is the version of Consul that it stands in for; empty: not known."""
+    """The kvnode version, or empty if unknown. ``build`` is the Consul version that the node emulates."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,35 +91,35 @@ class RaftPeer:
     leader: bool
     voter: bool
     last_index: int
-    """How far its log reaches; 0 when the server does not say."""
+    """The index of the peer's last log entry, or 0 if the server does not report it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """What one log entry did to one key."""
+    """A change to one key."""
 
     event_id: str
-    """Give it as ``since`` to go on behind this change; empty for an entry of the initial state."""
+    """Pass it as ``since`` to resume after this change. Empty for a key of the initial state."""
     index: int
     """Log index of the change."""
     key: str
     by: str
-    """What did it, such as ``put`` or ``delete-tree``; ``initial`` for an entry of the initial state."""
+    """The operation, such as ``put`` or ``delete-tree``, or ``initial`` for a key of the initial state."""
     new: KVPair | None
-    """None: there is no such key any more."""
+    """The pair after the change, or None if the key was deleted."""
     old: KVPair | None
-    """None: there was no such key."""
+    """The pair before the change, or None if the key did not exist."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Revision:
-    """What a key was from one index on."""
+    """The state of a key from one index on."""
 
     index: int
     by: str
-    """What did it; empty when that is not known any more."""
+    """The operation that created the revision, or empty if that is no longer known."""
     pair: KVPair | None
-    """None: deleted."""
+    """The pair, or None if the key was deleted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,47 +127,47 @@ class History:
     """The newest revisions of a key."""
 
     revisions: tuple[Revision, ...]
-    """The newest first."""
+    """The revisions, newest first."""
     complete: bool
-    """Whether the server knows no older ones."""
+    """Whether the server retains no older revisions."""
     oldest_index: int
-    """Where the window of changes that are kept begins."""
+    """The index at which the retained history begins."""
 
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 
 @contextmanager
-def _expecting(wanted: str, answer: bytes | str, *, is_shown: bool = True) -> Iterator[None]:
-    """Turn every error of reading an answer into a ``RemoteProtocolError``: it is not what was ``wanted``."""
+def _expecting(wanted: str, content: bytes | str, *, is_shown: bool = True) -> Iterator[None]:
+    """Turn any parse error into a ``RemoteProtocolError`` that names the ``wanted`` content."""
     try:
         yield
     except (KeyError, TypeError, ValueError, AttributeError):
-        found = repr(answer[:200]) if is_shown else f"{len(answer)} bytes of something else"
-        raise RemoteProtocolError(f"not {wanted}, but {found}") from None
+        found = repr(content[:200]) if is_shown else f"{len(content)} bytes of other data"
+        raise RemoteProtocolError(f"expected {wanted}, got {found}") from None
 
 
 def parse_pairs(body: bytes) -> tuple[KVPair, ...]:
-    """Parse the answer to a KV read."""
+    """Parse the response to a KV read."""
     with _expecting("pairs", body, is_shown=False):
         return tuple(_pair(item) for item in _array(body))
 
 
 def parse_results(body: bytes) -> tuple[KVPair, ...]:
-    """Parse the answer to a transaction."""
+    """Parse the response to a committed transaction."""
     with _expecting("results", body, is_shown=False):
         return tuple(_pair(item["KV"]) for item in json.loads(body)["Results"] or ())
 
 
 def parse_failures(body: bytes) -> TransactionFailed:
-    """Parse the answer to a transaction that changed nothing."""
+    """Parse the response to a transaction that was rolled back."""
     with _expecting("failures", body, is_shown=False):
         items = json.loads(body)["Errors"]
         return TransactionFailed(tuple((int(i["OpIndex"]), str(i["What"])) for i in items))
 
 
 def parse_revisions(body: bytes) -> tuple[Revision, ...]:
-    """Parse the answer to ``?history``."""
+    """Parse the response to ``?history``."""
     with _expecting("revisions", body, is_shown=False):
         return tuple(
             Revision(index=int(item["Index"]), by=item["By"] or "", pair=_maybe(item["Entry"]))
@@ -199,14 +199,14 @@ def parse_entry(data: str) -> Change:
 
 
 def parse_compacted(data: str) -> Compacted:
-    """Parse the last event of a feed whose position is not kept any more."""
+    """Parse the final event of a feed whose position has been compacted."""
     with _expecting("a last event", data):
         item = json.loads(data)
         return Compacted(int(item["Index"]), int(item["Oldest"]), int(item["Newest"]))
 
 
 def parse_keys(body: bytes) -> tuple[str, ...]:
-    """Parse the answer to ``?keys``."""
+    """Parse the response to ``?keys``."""
     with _expecting("a list of keys", body):
         return tuple(str(item) for item in _array(body))
 
@@ -218,14 +218,14 @@ def parse_truth(body: bytes) -> bool:
 
 
 def parse_number(body: bytes) -> int:
-    """Parse one whole number."""
+    """Parse an integer."""
     with _expecting("a number", body):
         return int(body)
 
 
 def parse_text(body: bytes) -> str:
     """Parse one JSON string."""
-    with _expecting("a text", body):
+    with _expecting("a string", body):
         text = json.loads(body)
         if isinstance(text, str):
             return text
@@ -233,14 +233,14 @@ def parse_text(body: bytes) -> str:
 
 
 def parse_session(body: bytes) -> str:
-    """Parse the answer to the creation of a session; return its id."""
+    """Parse the response to creating a session, and return its ID."""
     with _expecting("a session", body):
         return str(json.loads(body)["ID"])
 
 
 def parse_token(body: bytes) -> tuple[str, float]:
-    """Parse the answer to a login; return the secret and for how many seconds it lives."""
-    with _expecting("an access token", body, is_shown=False):
+    """Parse the response to a login, and return the token's secret and its lifetime in seconds."""
+    with _expecting("an ACL token", body, is_shown=False):
         token = json.loads(body)
         secret, ends = str(token["SecretID"]), token.get("ExpirationTime")
         if not ends:
@@ -256,7 +256,7 @@ def parse_object(body: bytes) -> dict[str, Any]:
 
 
 def parse_members(body: bytes) -> tuple[Member, ...]:
-    """Parse ``/v1/agent/members``, sorted by name: the server gives them in no order."""
+    """Parse ``/v1/agent/members``, and sort the members by name."""
     with _expecting("a list of members", body):
         return tuple(sorted(map(_member, _array(body)), key=lambda member: member.name))
 
@@ -294,7 +294,7 @@ def _pair(item: dict[str, Any]) -> KVPair:
 
 def _member(item: dict[str, Any]) -> Member:
     tags: dict[str, str] = item.get("Tags") or {}
-    # Addr and Port are the gossip address in Consul; the port that servers talk to is a tag.
+    # In Consul, Addr and Port are the gossip address, and the server port is a tag.
     return Member(
         name=str(item["Name"]),
         address=f"{item['Addr']}:{tags.get('port', item['Port'])}",

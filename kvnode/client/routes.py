@@ -1,4 +1,4 @@
-"""What is sent and received: URLs from addresses as people write them, and from keys; values; answers."""
+"""Builds the URLs, query parameters and bodies of requests."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from kvnode.text.decoding import trim
 Consistency = Literal["default", "consistent", "stale"]
 Query = Sequence[tuple[str, str]]
 
-_WITHIN = re.compile(r"/(v1|ui)(/.*)?$")
-"""Paths after the base address when somebody copied the address of a page or a route."""
+_ROUTE_SUFFIX = re.compile(r"/(v1|ui)(/.*)?$")
+"""A path after the base address, present when the user copied the URL of the web UI or of a route."""
 _CLEANED = re.compile(r"//|/\.\.?(/|$)")
 
 
@@ -43,25 +43,26 @@ class Reply(NamedTuple):
 
 
 def raw_value(value: bytes | str) -> bytes:
-    """Return the bytes that are stored for a value; for text its UTF-8.
+    """Return the bytes to store for a value. A string is encoded as UTF-8.
 
     Raises:
-        TypeError: It is something else, which the HTTP client might send in some form of its own.
+        TypeError: The value has another type, which the HTTP client might serialize in its own way.
     """
     if isinstance(value, str):
         return value.encode()
     if not isinstance(value, (bytes, bytearray, memoryview, type(None))):
-        raise TypeError(f"a value is bytes or str, not {type(value).__name__}; see json.dumps")
+        raise TypeError(f"a value must be bytes or str, not {type(value).__name__}; see json.dumps")
     return value
 
 
 def base_url(address: str) -> URL:
     """Parse ``host:port`` or ``http://host:port/path``, as in ``CONSUL_HTTP_ADDR``.
 
-    Surrounding spaces, line ends and quotes are removed. A path is kept: a proxy may serve the API below it.
+    Surrounding whitespace and quotes are removed. A path is kept, because a proxy may serve the API
+    under it.
 
     Raises:
-        BadRequest: It is malformed.
+        BadRequest: The address is malformed.
     """
     text = trim(address)
     try:
@@ -70,11 +71,13 @@ def base_url(address: str) -> URL:
         raise BadRequest(f"{address!r}: not an address") from error
     if url.scheme not in ("http", "https") or not url.host or re.search(r"\s", url.host):
         raise BadRequest(f"{address!r}: not an address such as http://localhost:8500")
-    return url.with_path(_WITHIN.sub("", url.raw_path.rstrip("/")), encoded=True)
+    return url.with_path(_ROUTE_SUFFIX.sub("", url.raw_path.rstrip("/")), encoded=True)
 
 
 def route_url(base: URL, path: str, query: Query = ()) -> URL:
-    """Return a route's URL below an address; ``path`` is encoded, bytes of ``query`` survive."""
+    """Return the URL of a route. ``path`` is already encoded; non-UTF-8 bytes in ``query`` are
+    preserved.
+    """
     url = base.with_path(base.raw_path.rstrip("/") + path, encoded=True)
     if not query:
         return url
@@ -82,31 +85,31 @@ def route_url(base: URL, path: str, query: Query = ()) -> URL:
 
 
 def shown(url: URL) -> str:
-    """Return an address for people: without a password, a query and a last slash."""
+    """Return a URL for messages, without its credentials, query and trailing slash."""
     return str(url.with_query(None).with_user(None)).rstrip("/")
 
 
 def kv_path(key: str) -> str:
-    """Return the encoded path of a key, or of a prefix.
+    """Return the percent-encoded path of a key or prefix.
 
     Raises:
-        BadRequest: No path can name it: servers and proxies would take another key instead.
+        BadRequest: Servers and proxies would normalize the path to a different key.
     """
     if key.startswith("/"):
         raise BadRequest(f"Invalid key. Key must not begin with a '/': {key}")
     if _CLEANED.search("/" + key):
         raise BadRequest(
-            f"{key!r} cannot be asked for: it has an empty part, . or .. between its slashes, and "
-            "servers clean those out of a path"
+            f"{key!r} cannot be used in a URL: it has an empty segment, . or .. between its "
+            "slashes, which servers remove from a path"
         )
     return "/v1/kv/" + quote(key, safe="/", errors="surrogateescape")
 
 
 def named(key: str) -> str:
-    """Return a key that is not empty.
+    """Return the key after checking that it is not empty.
 
     Raises:
-        BadRequest: It is.
+        BadRequest: The key is empty.
     """
     if not key:
         raise BadRequest("Missing key name")
@@ -116,7 +119,7 @@ def named(key: str) -> str:
 def make_query(
     consistency: Consistency = "default", /, **given: str | int | None
 ) -> list[tuple[str, str]]:
-    """Return a route's parameters: a switch that is on has no value; None and what is off are left out."""
+    """Build query parameters. True gives a parameter without a value; None and False are omitted."""
     query: list[tuple[str, str]] = [] if consistency == "default" else [(consistency, "")]
     for name, value in given.items():
         if value is True:
@@ -127,5 +130,5 @@ def make_query(
 
 
 def milliseconds(seconds: float | None) -> str | None:
-    """Return a duration as a parameter."""
+    """Format a duration for a query parameter."""
     return None if seconds is None else f"{round(seconds * 1000)}ms"

@@ -1,4 +1,4 @@
-"""Transfers of snapshot archives, as streams: neither end holds one in memory."""
+"""Streams snapshot archives to and from the cluster, without holding them in memory."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def save(
     unconfirmed: bool,
     timeout_s: float,
 ) -> int:
-    """Receive an archive; return the index of its state. See ``KvnodeClient.save_snapshot``."""
+    """Download an archive, and return its index. See ``KvnodeClient.save_snapshot``."""
     query = {
         name: "" for name, is_set in (("stale", stale), ("unconfirmed", unconfirmed)) if is_set
     }
@@ -39,7 +39,7 @@ async def save(
             sink(piece)
         return number_in(response.headers, "X-Consul-Index")
 
-    return await _anywhere(connections, "GET", query, lambda: None, receive, timeout_s)
+    return await _send_to_any(connections, "GET", query, lambda: None, receive, timeout_s)
 
 
 async def restore(
@@ -74,7 +74,7 @@ async def restore(
 
     length = {"Content-Length": str(size)}
     query = {"report": "", **options} | ({} if once is None else {"once": once})
-    return await _anywhere(connections, "PUT", query, pieces, receive, timeout_s, length)
+    return await _send_to_any(connections, "PUT", query, pieces, receive, timeout_s, length)
 
 
 def _read_report(body: bytes) -> RestoreReport:
@@ -106,7 +106,7 @@ def _warn_if_incomplete(report: RestoreReport) -> None:
         logging.getLogger("kvnode.client").warning("the restore %s", skipped)
 
 
-async def _anywhere(
+async def _send_to_any(
     connections: Connections,
     method: str,
     query: dict[str, str],
@@ -115,7 +115,7 @@ async def _anywhere(
     timeout_s: float,
     headers: dict[str, str] | None = None,
 ) -> int:
-    """Ask the first node that can be connected to, once."""
+    """Send the request once, to the first node that accepts a connection."""
     failure: KvnodeError = PeerUnreachable("no address given", took_effect="no")
     for base in connections.bases:
         try:

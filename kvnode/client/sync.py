@@ -1,7 +1,7 @@
-"""``SyncKvnodeClient``: ``KvnodeClient`` for programs without an event loop.
+"""``SyncKvnodeClient``, the client for programs without an event loop.
 
-There is one implementation: every method here hands its call to a ``KvnodeClient`` on the event loop of
-another thread, and waits.
+It has no logic of its own. Every method runs the ``KvnodeClient`` method of the same name on an event
+loop in another thread, and waits for the result.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-def _as(
+def _same_signature(
     other: Callable[Concatenate[Any, P], Any],
 ) -> Callable[[Callable[..., T]], Callable[Concatenate[SyncKvnodeClient, P], T]]:
     """Give a method the parameters and the documentation of an asynchronous one."""
@@ -74,14 +74,14 @@ def _holding(
 
 
 class _Running(NamedTuple):
-    """What one process has."""
+    """The client and its thread in one process."""
 
     client: KvnodeClient
     thread: LoopThread
 
 
 def _stop(processes: dict[int, _Running]) -> None:
-    """End what this process has."""
+    """Stop this process's client and thread."""
     running = processes.pop(os.getpid(), None)
     if running is not None:
         running.thread.stop()
@@ -96,16 +96,16 @@ class _Items(Protocol[T_co]):
 
 
 class SyncIterator(Generic[T]):
-    """Waits for one item after the other. Ended by ``close``, or as a context manager."""
+    """A blocking iterator. Close it with ``close``, or use it as a context manager."""
 
     def __init__(self, client: SyncKvnodeClient, thread: LoopThread, items: _Items[T]) -> None:
-        """``SyncKvnodeClient`` makes them."""
-        self._client = client  # which would close itself if nobody referred to it
+        """Wrap an asynchronous iterator. Only ``SyncKvnodeClient`` calls this."""
+        self._client = client  # keeps the client from being garbage-collected and closed
         self._thread = thread
         self._items = items
 
     def __iter__(self) -> Self:
-        """Return itself."""
+        """Return the iterator."""
         return self
 
     def __next__(self) -> T:
@@ -116,7 +116,7 @@ class SyncIterator(Generic[T]):
             raise StopIteration from None
 
     def __enter__(self) -> Self:
-        """Return itself."""
+        """Return the iterator."""
         return self
 
     def __exit__(
@@ -125,19 +125,18 @@ class SyncIterator(Generic[T]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """End it."""
+        """Close the iterator."""
         self.close()
 
     def close(self) -> None:
-        """End it. Idempotent."""
-        if (
-            not self._thread.is_gone
-        ):  # else it ended with it, or belongs to the parent of this process
+        """Close the iterator. Idempotent."""
+        # Otherwise it was closed with the thread, or belongs to the parent of this process.
+        if not self._thread.is_gone:
             self._thread.run(self._items.aclose())
 
 
 class SyncChangeFeed(SyncIterator[Change]):
-    """A ``ChangeFeed`` for ``for``; see there for ``position``, ``ready`` and ``reconnects``."""
+    """A blocking ``ChangeFeed``, which documents ``position``, ``ready`` and ``reconnects``."""
 
     _items: ChangeFeed
 
@@ -155,28 +154,31 @@ class SyncChangeFeed(SyncIterator[Change]):
 
 
 class SyncKvnodeClient:
-    """``KvnodeClient`` for programs without an event loop: the same methods, which wait for their result.
+    """A blocking client with the same methods as ``KvnodeClient``.
 
         kv = SyncKvnodeClient("http://localhost:8500")
         kv.put("greeting", "hello")
         with kv.lock("deploy"):
             ...
 
-    Any thread may use it, also one whose own event loop runs, as in a notebook. It connects at its first use,
-    and again after a fork, so that one client can serve a whole program. Without ``close`` it ends with the
-    program. ``with`` a lock that is lost, the block is not interrupted but ends with ``LockLost``; ask
-    ``lock.check()`` in between, or give ``on_lost``. Call-backs are called in the client's own thread.
+    It is thread-safe, and also works in a thread that runs an event loop, as in a notebook. It connects
+    on first use and again after a fork, so one client can serve a whole program. It is closed
+    automatically on exit.
+
+    If a lock is lost, the ``with`` block is not interrupted, but raises ``LockLost`` when it ends. To
+    react sooner, call ``lock.check()`` or pass ``on_lost``. Callbacks run in the client's background
+    thread.
     """
 
-    @_as(KvnodeClient.__init__)
+    @_same_signature(KvnodeClient.__init__)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._make = partial(KvnodeClient, *args, **kwargs)
-        self._make()  # a mistake in the arguments is told here
+        self._make()  # validates the arguments immediately
         self._processes: dict[int, _Running] = {}
-        weakref.finalize(self, _stop, self._processes)  # also at the interpreter's end
+        weakref.finalize(self, _stop, self._processes)  # also runs when the interpreter exits
 
     def __enter__(self) -> Self:
-        """Return itself."""
+        """Return the client."""
         return self
 
     def __exit__(
@@ -189,11 +191,13 @@ class SyncKvnodeClient:
         self.close()
 
     def close(self) -> None:
-        """Release what is held, and close every connection. Idempotent; a later call opens new ones."""
+        """Release all locks and sessions, and close every connection. Idempotent; a later call
+        reconnects.
+        """
         _stop(self._processes)
 
     def _running(self) -> _Running:
-        """Return what runs in this process; start it if need be, from whichever thread is first."""
+        """Return this process's client and thread. The first thread to call this starts them."""
         process = os.getpid()
         running = self._processes.get(process)
         if running is None:
@@ -237,7 +241,7 @@ class SyncKvnodeClient:
     confirm_snapshot = _waiting(KvnodeClient.confirm_snapshot)
     restore_snapshot = _waiting(KvnodeClient.restore_snapshot)
 
-    @_as(KvnodeClient.changes)
+    @_same_signature(KvnodeClient.changes)
     def changes(self, *args: Any, **kwargs: Any) -> SyncChangeFeed:  # noqa: D102
         client, thread = self._running()
 
@@ -246,12 +250,12 @@ class SyncKvnodeClient:
 
         return SyncChangeFeed(self, thread, thread.run(make()))
 
-    @_as(KvnodeClient.watch_election)
+    @_same_signature(KvnodeClient.watch_election)
     def watch_election(self, *args: Any, **kwargs: Any) -> SyncIterator[str]:  # noqa: D102
         client, thread = self._running()
         return SyncIterator(self, thread, client.watch_election(*args, **kwargs))
 
-    @_as(KvnodeClient.transaction)
+    @_same_signature(KvnodeClient.transaction)
     def transaction(self) -> Transaction[tuple[KVPair, ...]]:  # noqa: D102
         return Transaction(self._commit)
 

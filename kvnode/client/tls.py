@@ -10,31 +10,30 @@ from kvnode.errors import BadRequest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientTls:
-    """For addresses that begin with ``https://``; without effect on others."""
+    """The TLS settings for ``https://`` addresses. They have no effect on other addresses."""
 
     ca_file: str = ""
-    """Certificates, PEM, that the server's must lead to. Empty: the system's."""
+    """A PEM file with the CAs that the server is verified against. Empty means the system's CAs."""
     cert_file: str = ""
-    """Our own certificate, PEM, for servers that ask for one."""
+    """A PEM file with the client certificate, for servers that require mutual TLS."""
     key_file: str = ""
-    """Its key; empty: it is in ``cert_file`` as well."""
+    """The client certificate's private key. Empty means that ``cert_file`` contains it."""
     server_name: str = ""
-    """Name that the server's certificate must be for. Empty: the host in the address."""
+    """The name to verify the server's certificate against. Empty means the host in the address."""
     verify: bool = True
-    """False accepts any certificate: for experiments only."""
+    """Whether to verify the server's certificate. Turn it off only for experiments."""
 
     def context(self) -> ssl.SSLContext:
-        """Read the files. Blocks.
+        """Read the files and return an SSL context. This does blocking I/O.
 
         Raises:
-            BadRequest: A file cannot be used; the text names it.
+            BadRequest: A file cannot be used. The message names it.
         """
-        from kvnode.tls.ssl_context import (
-            trusting_context,  # with all of a node's TLS: not for http://
-        )
+        # Imported here, because it is slow and http:// does not need it.
+        from kvnode.tls.ssl_context import trusting_context
 
         if self.key_file and not self.cert_file:
-            raise BadRequest("a client key needs its certificate as well")
+            raise BadRequest("a client key requires its certificate")
         try:
             context = trusting_context(self.ca_file)
         except (OSError, ssl.SSLError) as error:
@@ -56,7 +55,7 @@ class ClientTls:
 
 def _no_password() -> str:
     # Without this, OpenSSL would ask for a passphrase on the terminal.
-    raise BadRequest("the client key is encrypted; give one without a pass phrase")
+    raise BadRequest("the client key is encrypted; use one without a passphrase")
 
 
 def _why(error: OSError, *files: str) -> str:

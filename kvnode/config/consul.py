@@ -1,8 +1,8 @@
 """Consul's flags and configuration keys that have no effect in kvnode.
 
-Those with an effect are declared with their setting (``consul_flags``, ``consul_json``), and those that
-protect something are checked by ``kvnode.config.protections``. The rest are skipped: silently if that makes
-no difference, and otherwise with a notice.
+Those with an effect are declared with their setting (``consul_flags``, ``consul_json``), and security
+settings are checked by ``kvnode.config.protections``. The rest are ignored: silently if that makes no
+difference, and otherwise with a notice.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 SILENT_SWITCHES = frozenset({"disable-host-node-id", "rejoin", "enable-local-script-checks"})
-"""Switches that are skipped silently: a node's identity never comes from its host."""
+"""Boolean flags that are ignored silently, because they make no difference in kvnode."""
 
 IGNORED_SWITCHES = frozenset(
     {
@@ -20,7 +20,7 @@ IGNORED_SWITCHES = frozenset(
         "syslog",
     }
 )
-"""Switches that are reported as having no effect."""
+"""Boolean flags that are logged as having no effect."""
 
 IGNORED_VALUES = frozenset(
     {
@@ -57,21 +57,21 @@ IGNORED_VALUES = frozenset(
 
 _ANY: Final = object()
 
-_SILENT_MEMBERS: Final[dict[str, Any]] = {
+_SILENT_KEYS: Final[dict[str, Any]] = {
     "disable_update_check": _ANY,
     "disable_host_node_id": _ANY,
     "skip_leave_on_interrupt": True,
     "leave_on_terminate": False,
     "rejoin_after_leave": _ANY,
     "enable_debug": False,
-    "dns_config.use_cache": _ANY,  # a copy of everything is here
+    "dns_config.use_cache": _ANY,  # every node has the full state
     "dns_config.cache_max_age": _ANY,
     "ports.grpc": -1,
     "ports.grpc_tls": -1,
     "ports.serf_wan": _ANY,
     "performance.raft_multiplier": _ANY,
     "performance.leave_drain_time": _ANY,
-    # Rules are in every node's own store, and agents need no token for their own work.
+    # Every node stores the ACLs itself, and agents need no token for their own work.
     "acl.enable_token_persistence": _ANY,
     "acl.enable_token_replication": _ANY,
     "acl.policy_ttl": _ANY,
@@ -94,25 +94,30 @@ _SILENT_MEMBERS: Final[dict[str, Any]] = {
     "http_config.use_cache": _ANY,
     "tls_prefer_server_cipher_suites": _ANY,
 }
-"""Members that are skipped silently where they have this value, which is how kvnode behaves anyway."""
+"""Keys that are ignored silently if they have this value, which matches kvnode's behaviour."""
 
 _HARMLESS: Final = (
     "audit.sink.",  # audit.enabled decides
-    "auto_config.",  # auto_config.enabled decides; the rest lets servers hand out credentials
+    # auto_config.enabled decides; the rest configures how servers issue credentials
+    "auto_config.",
     "auto_encrypt.",  # auto_encrypt.tls decides
     "http_config.max_header_bytes",  # headers have a fixed limit
     "tls.grpc.",  # there is no gRPC port
 )
-"""Prefixes of keys that look like protections, although ignoring them exposes nothing."""
+"""Prefixes of keys that look like security settings, although ignoring them exposes nothing."""
 
 
-def is_silent(member: str, value: Any) -> bool:
+def is_silent(key: str, value: Any) -> bool:
     """Whether a key of a configuration file is skipped without a notice."""
     # Turning off a feature that does not exist makes no difference.
-    meant = _SILENT_MEMBERS.get(member, False)
-    return meant is _ANY or value in ("", [], {}) or (type(meant) is type(value) and meant == value)
+    expected = _SILENT_KEYS.get(key, False)
+    return (
+        expected is _ANY
+        or value in ("", [], {})
+        or (type(expected) is type(value) and expected == value)
+    )
 
 
-def is_harmless(member: str) -> bool:
-    """Whether a key can be skipped with a notice although its name suggests a protection."""
-    return member in _SILENT_MEMBERS or member.startswith(_HARMLESS)
+def is_harmless(key: str) -> bool:
+    """Whether a key can be ignored with a notice although its name suggests a security setting."""
+    return key in _SILENT_KEYS or key.startswith(_HARMLESS)

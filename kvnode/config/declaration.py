@@ -1,4 +1,4 @@
-"""How a setting is declared."""
+"""The ``setting`` function, which declares a field of ``Config``, and the metadata that it records."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KINDS: dict[object, Kind] = {
 
 
 class Setting(NamedTuple):
-    """Everything known about one setting."""
+    """The declaration of one setting."""
 
     name: str
     kind: Kind
@@ -32,18 +32,21 @@ class Setting(NamedTuple):
     unit: str
     """``bytes``, ``ms``, ``s`` or empty. A value may carry its own unit: ``64MiB``, ``1.5s``."""
     bounds: tuple[float, float] | None
-    """Smallest and largest value allowed."""
+    """The minimum and maximum value."""
     choices: tuple[str, ...]
     consul_flags: tuple[str, ...]
-    """Consul's spellings without the dash, where they differ from kvnode's."""
+    """Consul's flag names without the dash, where they differ from kvnode's."""
     consul_json: tuple[str, ...]
-    """Dotted paths of Consul's JSON members."""
+    """The dotted paths of the equivalent keys in a Consul configuration file."""
     secret: bool
-    """Its value appears in no error, no log line and no ``repr``."""
+    """Whether the value is kept out of errors, logs and ``repr``."""
     form: Form
-    """What a text, or each text of a list, is. ``host``: without a port; ``hosts``: several; ``address``:
-    with or without a port; ``pair``: ``key:value``; ``ttl``: ``name:duration``; ``whole``: never split or
-    trimmed; ``endpoint``: the start of a URL path; ``header``: ``Name:value``."""
+    """The format of a string, or of each string in a list.
+
+    ``host``: a host without a port; ``hosts``: several hosts; ``address``: a host with an optional
+    port; ``pair``: ``key:value``; ``ttl``: ``name:duration``; ``whole``: never split or trimmed;
+    ``endpoint``: a URL path prefix; ``header``: ``Name:value``.
+    """
 
     @property
     def flag(self) -> str:
@@ -58,7 +61,7 @@ class Setting(NamedTuple):
 
 def setting(
     default: Value,
-    help: str,  # noqa: A002 - the word that every reader of a declaration expects
+    help: str,  # noqa: A002 - the conventional name
     *,
     section: str,
     unit: str = "",

@@ -1,13 +1,14 @@
-"""Services and checks that are defined in configuration files, as Consul's agents take them.
+"""Service and check definitions in configuration files, in Consul's format.
 
-They are no settings: this module only collects them, and ``kvnode.agent.configured_services`` registers them.
+They are not settings. This module only collects them, and ``kvnode.agent.configured_services``
+registers them.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final, Literal, NamedTuple
 
-_MEMBERS: Final[dict[str, Literal["service", "check"]]] = {
+_KINDS_BY_KEY: Final[dict[str, Literal["service", "check"]]] = {
     "service": "service",
     "services": "service",
     "check": "check",
@@ -16,21 +17,21 @@ _MEMBERS: Final[dict[str, Literal["service", "check"]]] = {
 
 
 class Definition(NamedTuple):
-    """One service or check."""
+    """The definition of one service or check."""
 
     kind: Literal["service", "check"]
     body: Any
-    """What Consul's API takes to register it; not checked yet."""
+    """The body of the equivalent registration request; not validated yet."""
     where: str
-    """The file."""
+    """The name of the file, for error messages."""
 
 
 def take_definitions(document: dict[str, Any], where: str) -> list[Definition]:
-    """Take the definitions out of a file's members."""
+    """Remove the definitions from a parsed file and return them."""
     found = []
-    for name in [name for name in document if name.lower() in _MEMBERS]:
-        kind = _MEMBERS[name.lower()]
-        bodies = _several(document.pop(name))
+    for name in [name for name in document if name.lower() in _KINDS_BY_KEY]:
+        kind = _KINDS_BY_KEY[name.lower()]
+        bodies = _as_list(document.pop(name))
         found += [Definition(kind, _with_list_of_checks(body), where) for body in bodies]
     return found
 
@@ -39,12 +40,12 @@ def _with_list_of_checks(body: Any) -> Any:
     if not isinstance(body, dict):
         return body
     return {
-        name: _several(value) if name.lower() == "checks" else value for name, value in body.items()
+        name: _as_list(value) if name.lower() == "checks" else value for name, value in body.items()
     }
 
 
-def _several(value: Any) -> list[Any]:
-    """Return a list: in HCL, a block that is given once is an object, and one given twice is a list."""
+def _as_list(value: Any) -> list[Any]:
+    """Normalize to a list. In HCL, a single block is an object and a repeated block is a list."""
     if value is None:
         return []
     return value if isinstance(value, list) else [value]

@@ -1,4 +1,4 @@
-"""Turns the members of a configuration file, kvnode's and Consul's, into settings."""
+"""Maps the keys of a configuration file, in kvnode's or Consul's spelling, to settings."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
 from kvnode.limits import CONFIG_KEY, LimitError
 
-_BY_MEMBER: dict[str, tuple[Setting, int]] = {
+_BY_KEY: dict[str, tuple[Setting, int]] = {
     path: (setting, rank)
     for setting in SETTINGS.values()
-    if setting.name not in ("config_file", "config_format", "hcl")  # where settings are, not what
+    if setting.name not in ("config_file", "config_format", "hcl")  # these select the files to read
     for rank, path in enumerate(dict.fromkeys((*setting.consul_json, setting.name)))
 }
-"""The setting that each member means, and its rank: of several members for one setting the highest counts."""
+"""The setting and rank of each key. If several keys set the same setting, the highest rank wins."""
 _LEVELS_MAX = 4
 
 
@@ -30,24 +30,24 @@ def read_members(
     """Return the settings of one file, and record each of its keys in ``keys``.
 
     Raises:
-        SettingError: A key has an invalid value, or is unknown and looks like a protection.
+        SettingError: A key has an invalid value, or is unknown and looks like a security setting.
     """
     found: dict[str, Value] = {}
     ranks: dict[str, int] = {}
     https: Value = 0
-    for member, raw in _flattened(document, "", where):
-        place = f"{member} in {where}"
-        keys[member] = Given(raw, place)
-        if member == "acl_datacenter":
-            raw = True  # naming an ACL datacenter enables ACLs, whatever acl.enabled says
-        elif member == "ports.https":
+    for key, raw in _flattened(document, "", where):
+        place = f"{key} in {where}"
+        keys[key] = Given(raw, place)
+        if key == "acl_datacenter":
+            raw = True  # naming an ACL datacenter enables ACLs, regardless of acl.enabled
+        elif key == "ports.https":
             https = convert(SETTINGS["http_port"], raw, place)
             continue
-        setting, rank = _BY_MEMBER.get(member, (None, 0))
+        setting, rank = _BY_KEY.get(key, (None, 0))
         if setting is None:
-            _note(member, raw, place, notices)
-        elif member in ("verify_incoming", "verify_incoming_https") and raw is False:
-            continue  # Consul verifies when one of the two says so
+            _report_unknown(key, raw, place, notices)
+        elif key in ("verify_incoming", "verify_incoming_https") and raw is False:
+            continue  # Consul verifies clients if either key is true
         elif setting.kind == "list":
             found[setting.name] = joined(found.get(setting.name, ()), convert(setting, raw, place))
         elif rank >= ranks.get(setting.name, 0):
@@ -74,42 +74,44 @@ def settle_listeners(found: dict[str, Value], keys: dict[str, Given]) -> None:
 
 
 def joined(before: Value, more: Value) -> Value:
-    """Join two lists without repetition, as Consul does with a list that is given several times."""
+    """Concatenate two lists and drop duplicates, as Consul does with a list that is given repeatedly."""
     assert isinstance(before, tuple)
     assert isinstance(more, tuple)
     return tuple(dict.fromkeys((*before, *more)))
 
 
 def merge_files(found: dict[str, Value], more: Mapping[str, Value]) -> None:
-    """Merge a later file into ``found``: it wins, but lists that Consul has too are joined."""
+    """Merge a later file into ``found``. Its values win, but lists that Consul also has are
+    concatenated.
+    """
     for name, value in more.items():
         adds = SETTINGS[name].kind == "list" and SETTINGS[name].consul_json
         found[name] = joined(found.get(name, ()), value) if adds else value
 
 
 def _settle_https(found: dict[str, Value], https: Value, where: str, notices: list[Notice]) -> None:
-    """Apply ``ports.https``: where HTTP is turned off it is the port of kvnode, which has only one."""
+    """Apply ``ports.https``. kvnode has one HTTP port, which takes this value if ``ports.http`` is -1."""
     if not isinstance(https, int) or https <= 0:
         return
     if found.get("http_port") == -1:
         found["http_port"] = https
     elif found.get("http_port", SETTINGS["http_port"].default) != https:
         detail = (
-            f"ports.https in {where}: there is one port, --http-port, which speaks HTTPS once there is a "
-            "certificate"
+            f"ports.https in {where}: kvnode has one port, --http-port, which serves HTTPS if a "
+            "certificate is configured"
         )
         notices.append(Notice("member_ignored", detail))
 
 
-def _note(member: str, raw: Any, place: str, notices: list[Notice]) -> None:
-    """Report a key that is not a setting, unless skipping it makes no difference.
+def _report_unknown(key: str, raw: Any, place: str, notices: list[Notice]) -> None:
+    """Report a key that is not a setting, unless ignoring it makes no difference.
 
     Raises:
-        SettingError: The key looks like a protection.
+        SettingError: The key looks like a security setting.
     """
-    if consul.is_silent(member, raw) or has_requirement(member):
+    if consul.is_silent(key, raw) or has_requirement(key):
         return
-    if looks_protective(member) and not consul.is_harmless(member) and not is_off(raw):
+    if looks_protective(key) and not consul.is_harmless(key) and not is_off(raw):
         raise SettingError(
             f"{place}: unknown security setting, which would not take effect; correct or remove it"
         )
@@ -117,27 +119,24 @@ def _note(member: str, raw: Any, place: str, notices: list[Notice]) -> None:
 
 
 def _flattened(document: dict[str, Any], prefix: str, where: str) -> Iterator[tuple[str, Any]]:
-    """Yield dotted members in the file's order; an object that is itself a setting stays whole.
+    """Yield the dotted keys and their values in file order. An object that is a setting is not
+    flattened.
 
-    As in Consul, upper and lower case are the same.
+    As in Consul, keys are case-insensitive.
     """
     for name, raw in document.items():
-        if raw is None:  # as templates write what is not set
+        if raw is None:  # templates write null for unset values
             continue
-        member = prefix + name.lower()
+        key = prefix + name.lower()
         try:
-            CONFIG_KEY.check(len(member))
+            CONFIG_KEY.check(len(key))
         except LimitError as error:
             raise SettingError(f"{where}: {error}") from None
-        inner = member + "."
+        inner = key + "."
         several = isinstance(raw, list) and any(isinstance(item, dict) for item in raw)
-        if several and any(path == member or path.startswith(inner) for path in _BY_MEMBER):
-            raise SettingError(f"{member} in {where}: given more than once; write it as one")
-        if (
-            isinstance(raw, dict)
-            and member not in _BY_MEMBER
-            and prefix.count(".") < _LEVELS_MAX - 1
-        ):
+        if several and any(path == key or path.startswith(inner) for path in _BY_KEY):
+            raise SettingError(f"{key} in {where}: given more than once; merge the blocks into one")
+        if isinstance(raw, dict) and key not in _BY_KEY and prefix.count(".") < _LEVELS_MAX - 1:
             yield from _flattened(raw, inner, where)
         else:
-            yield member, raw
+            yield key, raw

@@ -1,4 +1,4 @@
-"""Finds and parses configuration files (TOML, JSON, HCL) as Consul does; ``members`` interprets them."""
+"""Finds and parses configuration files (TOML, JSON, HCL) as Consul does. ``file_keys`` interprets them."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ from kvnode.text.decoding import decode_text
 from kvnode.text.toml import parse_toml
 
 _AT_LINE = re.compile(r"line (\d+)")
-_TYPESET = frozenset({"Zs", "Pi", "Pf", "Cf"})
-"""Unicode's categories of spaces, quotes and invisible characters, as pages and editors put them."""
+_LOOKALIKE_CATEGORIES = frozenset({"Zs", "Pi", "Pf", "Cf"})
+"""Unicode categories of the typographic spaces, quotes and invisible characters in pasted text."""
 _FORMATS = {".toml": "toml", ".json": "json", ".hcl": "hcl"}
 
 
 def read_documents(
     path: Path, form: str, notices: list[Notice]
 ) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the name and the members of a file, or of each file of a folder in order of name.
+    """Yield the name and parsed content of a file, or of each file in a directory in order of name.
 
-    Consul's manifests may point ``-config-file`` to a mounted folder that is empty or missing: that is
-    reported and does not stop the start. A file that exists and cannot be read does, since it may restrict
-    access.
+    Consul's manifests may point ``-config-file`` at a mounted directory that is empty or missing, so
+    that case only produces a notice. A file that exists but cannot be read is an error, because it
+    might restrict access.
 
     Args:
-        path: The file or folder.
-        form: ``toml``, ``json`` or ``hcl`` whatever the name ends in; ``auto``: as it says.
-        notices: Gets what was skipped.
+        path: The file or directory.
+        form: ``toml``, ``json`` or ``hcl``; or ``auto`` to use the file extension.
+        notices: Receives a notice for everything that is skipped.
 
     Raises:
-        SettingError: A file cannot be read.
+        SettingError: A file cannot be read or parsed.
     """
     try:
         children = sorted(path.iterdir()) if path.is_dir() else None
@@ -53,8 +53,8 @@ def read_documents(
     files = [child for child in children if not child.is_dir()]
     read = [child for child in files if child.suffix.lower() in _FORMATS]
     skipped = ", ".join(child.name for child in files if child not in read)
-    skipped = f"; skipped, since no .toml, .json or .hcl: {skipped}" if skipped else ""
-    detail = f"{path} is a folder: {len(read)} files in it{skipped}"
+    skipped = f"; skipped (not .toml, .json or .hcl): {skipped}" if skipped else ""
+    detail = f"{path} is a directory with {len(read)} configuration files{skipped}"
     notices.append(Notice("config_folder_read", detail))
     for child in read:
         try:
@@ -78,15 +78,16 @@ def _document(
 
 
 def parse_document(content: bytes, where: str, form: str) -> dict[str, Any]:
-    """Return the members of a file's content.
+    """Parse the content of a configuration file.
 
     Args:
-        content: The file.
-        where: Its name, for the error.
-        form: ``toml``, ``json`` or ``hcl``; ``auto``: JSON if it begins with a brace, else unknown.
+        content: The bytes of the file.
+        where: The name of the file, for error messages.
+        form: ``toml``, ``json`` or ``hcl``. With ``auto``, only JSON is recognized, by its opening
+            brace.
 
     Raises:
-        SettingError: It cannot be read.
+        SettingError: The content is invalid.
     """
     text = ""
     try:
@@ -95,18 +96,20 @@ def parse_document(content: bytes, where: str, form: str) -> dict[str, Any]:
             return {}
         document = _parse(text, form)
     except (ValueError, RecursionError) as error:
-        shown = f"{error}{_typeset(text, str(error))}"
+        shown = f"{error}{_lookalike_hint(text, str(error))}"
         raise SettingError(f"{where}: cannot be read: {shown}") from error
     if not isinstance(document, dict):
-        raise SettingError(f"{where}: expected an object with members")
+        raise SettingError(f"{where}: expected an object at the top level")
     return document
 
 
-def _typeset(text: str, problem: str) -> str:
-    """Name a quote or a space in the line with the problem that only looks like the plain one."""
+def _lookalike_hint(text: str, problem: str) -> str:
+    """Return a hint that names a typographic quote or space on the line of a parse error, if it has one."""
     at = _AT_LINE.search(problem)
     line = "".join(text.split("\n")[int(at[1]) - 1 : int(at[1])]) if at else ""
-    odd = next((c for c in line if unicodedata.category(c) in _TYPESET and c != " "), "")
+    odd = next(
+        (c for c in line if unicodedata.category(c) in _LOOKALIKE_CATEGORIES and c != " "), ""
+    )
     if not odd:
         return ""
     return f"; the line has a {unicodedata.name(odd, 'character').lower()}, U+{ord(odd):04X}"
@@ -120,7 +123,7 @@ def _parse(text: str, form: str) -> Any:
     if form == "hcl":
         return parse_hcl(text)
     raise ValueError(
-        "its name ends in none of .toml, .json and .hcl, and no --config-format says what it is"
+        "the extension is not .toml, .json or .hcl; rename the file or set --config-format"
     )
 
 
@@ -143,6 +146,6 @@ def _parse_json(text: str) -> Any:
         return json.loads(text, object_pairs_hook=_keeping_blocks)
     except json.JSONDecodeError as error:
         if text.startswith(("//", "/*", "#"), error.pos):
-            reason = f"JSON has no comments, and Consul takes none either: line {error.lineno}"
+            reason = f"comments are not allowed in JSON, as in Consul: line {error.lineno}"
             raise ValueError(reason) from error
         raise

@@ -25,10 +25,11 @@ def read_flags(
 ) -> dict[str, Value]:
     """Return the settings that were given as flags.
 
-    Consul's flags without an effect are added to ``notices``, or to ``keys`` if they are protections.
+    Consul flags that have no effect are added to ``notices``, or to ``keys`` if they are security
+    settings.
 
     Raises:
-        SettingError: A flag is unknown, or its value cannot be used.
+        SettingError: A flag is unknown, or its value is invalid.
     """
     found: dict[str, Value] = {}
     rest = iter(argv)
@@ -41,7 +42,7 @@ def read_flags(
             if name.startswith("no-") and (negated := _BY_FLAG.get(name[3:])) is not None:
                 _negate(negated, argument, bool(equals), found)
             elif name == "log-json":
-                # Consul's switch for what is a choice here.
+                # Consul's boolean flag maps to a value of log_format.
                 found["log_format"] = "text" if value in ("false", "0") else "json"
             else:
                 _skip_consul_flag(name, value if equals else None, rest, notices, keys)
@@ -53,11 +54,11 @@ def read_flags(
 
 
 def _put(found: dict[str, Value], setting: Setting, value: str, where: str) -> None:
-    """Store a flag's value; a repeated flag adds to a list and replaces anything else."""
+    """Store a flag's value. A repeated flag appends to a list, and overrides any other type."""
     if setting.kind == "list":
         so_far = found.get(setting.name, ())
         assert isinstance(so_far, tuple)
-        # A flag gives one pair, and its value may have commas.
+        # A flag holds one pair, whose value may contain commas.
         more = convert(setting, [value] if setting.form == "pair" else value, where)
         assert isinstance(more, tuple)
         found[setting.name] = so_far + more
@@ -68,13 +69,13 @@ def _put(found: dict[str, Value], setting: Setting, value: str, where: str) -> N
 def _next(argument: str, rest: Iterator[str]) -> str:
     value = next(rest, None)
     if value is None:
-        raise SettingError(f"{argument}: a value must follow")
+        raise SettingError(f"{argument}: requires a value")
     return value
 
 
 def _negate(setting: Setting, argument: str, has_value: bool, found: dict[str, Value]) -> None:
     if setting.kind != "bool" or has_value:
-        raise SettingError(f"{argument}: only switches can be negated, and without a value")
+        raise SettingError(f"{argument}: only boolean flags can be negated, and without a value")
     found[setting.name] = False
 
 
@@ -89,7 +90,9 @@ def _skip_consul_flag(
         if has_requirement(key := name.replace("-", "_")):
             keys[key] = Given(value, f"-{name}")
         else:
-            notices.append(Notice("flag_ignored", f"-{name} is Consul's and has no effect here"))
+            notices.append(
+                Notice("flag_ignored", f"-{name} is a Consul flag that has no effect here")
+            )
         return
     near = difflib.get_close_matches(name, _BY_FLAG, n=1)
     hint = f"; did you mean --{near[0]}?" if near else ""

@@ -1,14 +1,14 @@
-"""Reads HCL as Consul does: version 1 of HashiCorp's language, which Consul's configuration is written in.
+"""A parser for HCL version 1, the language of Consul's configuration files.
 
-Its readers on the package index do not fit: ``python-hcl2`` reads version 2, which refuses keys in quotes
-(``"zone" = "a"``), and ``pyhcl``, without a release since 2023, silently misreads escapes, octal numbers and
-bare words. The language is frozen and small.
+The parsers on PyPI do not fit. ``python-hcl2`` reads version 2, which rejects quoted keys (``"zone" =
+"a"``), and ``pyhcl``, last released in 2023, silently misreads escapes, octal numbers and bare words.
+The language is small and frozen:
 
     datacenter = "dc1"              # also //, and /* … */
     ports { http = 8500, dns = -1 } # the same as ports = { … }
     key "app/" { policy = "read" }  # the same as key = { "app/" = { … } }
     retry_join = ["a", "b",]
-    token = <<EOF                   # <<-EOF takes the indentation of the last line off
+    token = <<EOF                   # <<-EOF strips the indentation of the closing line
     text
     EOF
 """
@@ -34,7 +34,7 @@ _TOKEN: Final = re.compile(
     """,
     re.DOTALL | re.VERBOSE,
 )
-"""One token, behind any space and comments. It always matches; the last group names its kind."""
+"""One token, after any whitespace and comments. It always matches, and the last group names its kind."""
 _PIECE: Final = re.compile(
     r"""\$\{[^{}]*\} | ( (?: \\[0-7]{3} | \\x[0-9a-fA-F]{2} )++ )
     | \\(?: u([0-9a-fA-F]{4}) | U([0-9a-fA-F]{8}) | (.) )""",
@@ -67,7 +67,7 @@ def parse_hcl(text: str, object_pairs_hook: Callable[[Pairs], Any] = _merge) -> 
     Raises:
         ValueError: The text is not valid HCL. The message names the line and column.
     """
-    return _Parser(text, object_pairs_hook).members(_END)
+    return _Parser(text, object_pairs_hook).parse_object(_END)
 
 
 class _Parser:
@@ -79,18 +79,18 @@ class _Parser:
         self._tokens = _TOKEN.finditer(text)
         self._advance()
 
-    def members(self, end: str) -> Any:
+    def parse_object(self, end: str) -> Any:
         """Parse ``key = value`` and ``key "label" { … }`` up to the token ``end``."""
         pairs: Pairs = []
         while self._kind != end:
             if self._kind not in ("word", "text"):
-                self._fail("a name was expected")
+                self._fail("expected a name")
             name, *labels = self._names()
             if self._kind != "{":
                 if labels:
-                    self._fail(f"= or {{ must follow {name}")
-                self._take("=", f"= or {{ must follow {name}")
-            value = self._any()
+                    self._fail(f"expected = or {{ after {name}")
+                self._take("=", f"expected = or {{ after {name}")
+            value = self._parse_value()
             for label in reversed(labels):
                 value = self._build_object([(label, value)])
             pairs.append((name, value))
@@ -107,27 +107,27 @@ class _Parser:
             self._advance()
         return names
 
-    def _any(self) -> Any:
+    def _parse_value(self) -> Any:
         if self._kind in _VALUES or self._match["word"] in ("true", "false"):
             value = self._value()
             self._advance()
             return value
         if self._kind == "{":
             self._advance()
-            return self.members("}")
+            return self.parse_object("}")
         if self._kind != "[":
-            self._fail("a value was expected; texts stand in double quotes")
+            self._fail("expected a value; strings need double quotes")
         self._advance()
         items = []
         while self._kind != "]":
-            items.append(self._any())
+            items.append(self._parse_value())
             if self._kind != "]":
-                self._take(",", "a comma or ] was expected")
+                self._take(",", "expected a comma or ]")
         self._advance()
         return items
 
     def _value(self) -> Any:
-        """The value of the token ahead."""
+        """Return the value of the lookahead token."""
         match self._kind:
             case "text":
                 text = self._match["text"][1:-1]
@@ -158,7 +158,7 @@ class _Parser:
                 self._fail(f"{piece[0]} is not a Unicode character")
             return chr(code)
         if letter is not None and letter not in _ESCAPES:
-            self._fail(f"\\{letter} is no escape; a backslash is written \\\\")
+            self._fail(f"\\{letter} is not a valid escape; write a backslash as \\\\")
         return piece[0] if letter is None else _ESCAPES[letter]
 
     def _take(self, sign: str, otherwise: str) -> None:
@@ -184,16 +184,17 @@ def _joined(before: Any, value: Any) -> Any:
     if isinstance(before, dict) and isinstance(value, list):
         return [before, *value]
     if isinstance(before, list) and isinstance(value, list | dict):
-        before += value if isinstance(value, list) else [value]  # a copy for each would be slow
+        # in place, because copying for each block is quadratic
+        before += value if isinstance(value, list) else [value]
         return before
     return [before, value] if isinstance(before, dict) and isinstance(value, dict) else value
 
 
 _UNREADABLE: Final = {
     "/*": "a comment is not closed",
-    "<<": "a <<MARK is not closed by a line MARK",
+    "<<": "a heredoc (<<MARK) is not closed by a line with its MARK",
 }
-_UNREADABLE_TEXT: Final = "this is no HCL, or a text that is not closed on its line"
+_UNREADABLE_TEXT: Final = "invalid HCL, or a string that is not closed on its line"
 
 
 def _number(text: str) -> int | float:

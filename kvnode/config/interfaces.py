@@ -1,7 +1,7 @@
-"""Consul's templates for an address of this machine, such as ``{{ GetInterfaceIP "eth0" }}``.
+"""Resolves Consul's address templates, such as ``{{ GetInterfaceIP "eth0" }}``.
 
-Consul's manifests use them where the address is only known at the start. Supported are the templates of
-go-sockaddr that manifests use, with the same result as in Consul. IPv4 only.
+Consul's manifests use them where the address is known only at startup. The go-sockaddr templates that
+are common in manifests are supported, for IPv4 only, and give the same result as in Consul.
 """
 
 from __future__ import annotations
@@ -22,20 +22,21 @@ _TEMPLATE: Final = re.compile(
 _SIOCGIFADDR: Final = 0x8915
 _NAME_BYTES_MAX: Final = 15
 _ROUTED: Final[dict[int, str]] = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
-"""Addresses that are reserved for documentation, and routed like any other."""
+"""Addresses that are reserved for documentation, but take the default route like any other."""
 
 
 def own_address(template: str, where: str) -> str:
-    """Return the address that a template stands for.
+    """Return the address that a template resolves to.
 
     Raises:
-        SettingError: The template is another one, or there is no such address; it begins with ``where``.
+        SettingError: The template is unsupported or matches no address. The message begins with
+            ``where``.
     """
     match = _TEMPLATE.fullmatch(template)
     if match is None:
         raise SettingError(
-            f"{where}: {template!r}: of Consul's templates only GetPrivateIP, GetPublicIP and "
-            'GetInterfaceIP "name" are known'
+            f"{where}: {template!r}: the supported templates are GetPrivateIP, GetPublicIP and "
+            'GetInterfaceIP "name"'
         )
     which, name = match.groups()
     found = interface_addresses()
@@ -44,7 +45,7 @@ def own_address(template: str, where: str) -> str:
         if not addresses:
             known = ", ".join(f"{interface} ({ip})" for interface, ip in found.items())
             raise SettingError(
-                f"{where}: no interface {name} with an IPv4 address; there are {known}"
+                f"{where}: no interface {name} with an IPv4 address; available: {known}"
             )
         return addresses[0]
     wants_public = which == "GetPublicIP"
@@ -58,19 +59,19 @@ def own_address(template: str, where: str) -> str:
 def interface_addresses() -> dict[str, str]:
     """Return the first IPv4 address of each interface that has one."""
     found = {}
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for _, name in socket.if_nameindex():
             request = struct.pack("256s", name.encode()[:_NAME_BYTES_MAX])
-            with suppress(OSError):  # it has none
-                answer = fcntl.ioctl(asked, _SIOCGIFADDR, request)
-                found[name] = socket.inet_ntoa(answer[20:24])
+            with suppress(OSError):  # the interface has no IPv4 address
+                reply = fcntl.ioctl(sock, _SIOCGIFADDR, request)
+                found[name] = socket.inet_ntoa(reply[20:24])
     return found
 
 
 def outgoing_address(*families: int) -> str:
-    """Return the address that this machine's packets leave from; nothing is sent to find out.
+    """Return the source address of this machine's outgoing packets, without sending any.
 
-    ``families``: the first one with a route counts.
+    The first of ``families`` that has a route is used. Without a route, the result is 127.0.0.1.
     """
     for family in families:
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:

@@ -1,4 +1,4 @@
-"""Reads the settings from flags, variables and files, and checks them as a whole."""
+"""Loads the settings from flags, environment variables and files, and validates them together."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from kvnode.text.decoding import BYTE_ORDER_MARK, trim
 
 
 class Loaded(NamedTuple):
-    """What ``load`` found."""
+    """The result of ``load``."""
 
     config: Config
     notices: tuple[Notice, ...]
     given: frozenset[str]
-    """Names of the settings that were given somewhere; all others have their default."""
+    """The names of the settings that were set explicitly."""
     definitions: tuple[Definition, ...]
     """Services and checks from files."""
 
@@ -40,30 +40,30 @@ _NOT_SETTINGS = frozenset(
 )  # fmt: skip
 """Variables that the client commands read or set."""
 
-_REMARK = re.compile(r"\s#")
-"""Begins a comment in a shell, but not in the files of variables that Docker and systemd read."""
+_SHELL_COMMENT = re.compile(r"\s#")
+"""Starts a comment in a shell, but not in the environment files of Docker and systemd."""
 
 _CONSUL_INTERFACES = {"CONSUL_BIND_INTERFACE": "bind", "CONSUL_CLIENT_INTERFACE": "client"}
-"""Variables of Consul's image with the name of an interface, and the setting that gets its address."""
+"""Variables of Consul's image that name an interface, and the setting that gets its address."""
 
-# Kubernetes describes every Service to every pod by variables; a Service called kvnode gives
-# KVNODE_PORT=tcp://10.0.0.1:8500, one called kvnode-http even KVNODE_HTTP_PORT (service links).
+# Kubernetes injects variables for every Service into every pod (service links). A Service called kvnode
+# produces KVNODE_PORT=tcp://10.0.0.1:8500, and one called kvnode-http even KVNODE_HTTP_PORT.
 _SERVICE_LINK_VALUE = re.compile(r"(tcp|udp|sctp)://")
 _SERVICE_LINK_NAME = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT.*)|PORT(_\d+_.*)?)")
 
 
 def load(argv: Sequence[str], environ: Mapping[str, str]) -> Loaded:
-    """Read every setting: flags, then variables, then files, then defaults.
+    """Load all settings. The order of precedence is flags, environment variables, files, defaults.
 
     Args:
-        argv: What follows ``kvnode agent``. Both ``--flag value`` and Consul's ``-flag=value``.
+        argv: The arguments after ``kvnode agent``, as ``--flag value`` or Consul's ``-flag=value``.
         environ: The environment.
 
     Returns:
-        A checked ``Config`` with the notices of what was skipped.
+        A validated ``Config``, with notices about ignored options.
 
     Raises:
-        SettingError: Something given cannot be used. The text says what, and where it was given.
+        SettingError: A value is invalid. The message names the value and its source.
     """
     notices: list[Notice] = []
     keys: dict[str, Given] = {}
@@ -75,7 +75,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Loaded:
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
     _settle_domain(given)
-    config = _completed(given)
+    config = _with_implied_defaults(given)
     _check(config)
     _check_acl(config, given)
     _check_https_port(config, keys)
@@ -89,12 +89,12 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Loaded:
 def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[str, Value]:
     known = {setting.variable: setting for setting in SETTINGS.values()}
     found: dict[str, Value] = {}
-    # `env $(cat FILE)` hands on the mark that a file from Windows begins with.
+    # `env $(cat FILE)` passes on the byte order mark of a file that was saved on Windows.
     environ = {name.removeprefix(BYTE_ORDER_MARK): environ[name] for name in environ}
     for name in sorted(environ):
         if not name.startswith("KVNODE_") or name in _NOT_SETTINGS:
             if name not in known and name.upper() in known:
-                _skip_variable(name, environ[name], "is written in capitals", notices)
+                _skip_variable(name, environ[name], "must be in upper case", notices)
             continue
         value = environ[name]
         setting = known.get(name)
@@ -105,10 +105,10 @@ def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[s
             notices.append(
                 Notice("variable_ignored", f"{name}={value} describes a Kubernetes Service")
             )
-        elif trim(value):  # An empty variable is how a manifest says "not set".
+        elif trim(value):  # Manifests use an empty variable for "not set".
             found[setting.name] = convert(setting, value, name)
-            if setting.kind == "str" and not setting.secret and _REMARK.search(value):
-                detail = f"{name}: the value ends where the line does, so # is a part of it"
+            if setting.kind == "str" and not setting.secret and _SHELL_COMMENT.search(value):
+                detail = f"{name}: # does not start a comment here, so it is part of the value"
                 notices.append(Notice("variable_doubted", detail))
     for name, target in _CONSUL_INTERFACES.items():
         if interface := trim(environ.get(name, "")):
@@ -118,7 +118,7 @@ def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[s
 
 
 def _skip_variable(name: str, value: str, reason: str, notices: list[Notice]) -> None:
-    """Report an unknown variable, or raise ``SettingError`` if it looks like a protection."""
+    """Report an unknown variable, or raise ``SettingError`` if it looks like a security setting."""
     if trim(value) and looks_protective(name[len("KVNODE_") :]):
         raise SettingError(
             f"{name}: unknown security setting, which would not take effect; correct or remove it"
@@ -165,12 +165,12 @@ def _drop_cloud_joins(given: dict[str, Value], notices: list[Notice]) -> None:
     if kept != joins:
         given["retry_join"] = kept
         notices.append(
-            Notice("join_ignored", "--retry-join: provider=… is not known here, use --join-srv")
+            Notice("join_ignored", "--retry-join: provider=… is not supported; use --join-srv")
         )
 
 
 def _settle_domain(given: dict[str, Value]) -> None:
-    """Take ``domain`` as Consul's, the domain of its DNS, where it does not complete ``join_srv``."""
+    """Treat ``domain`` as Consul's DNS domain, unless it is needed to complete ``join_srv``."""
     domain = str(given.get("domain", "")).strip(".").lower()
     if domain == "consul":
         del given["domain"]
@@ -183,35 +183,35 @@ def _settle_domain(given: dict[str, Value]) -> None:
 # -- checks -----------------------------------------------------------------------------------------
 
 
-def _completed(given: Mapping[str, Any]) -> Config:
-    """Apply what ``--dev``, ``--bootstrap`` and ``--server=false`` mean for other settings."""
+def _with_implied_defaults(given: Mapping[str, Any]) -> Config:
+    """Build the ``Config``, with the defaults that ``--dev``, ``--bootstrap`` and others imply."""
     values = dict(given)
     if values.get("dev"):
-        # As Consul's -dev: alone, on loopback. What was given explicitly wins.
+        # Like Consul's -dev: a single node on loopback. Explicit settings take precedence.
         values.setdefault("bind", "127.0.0.1")
         values.setdefault("bootstrap", True)
     if values.get("bootstrap"):
         if values.get("bootstrap_expect", 1) not in (0, 1):
             raise SettingError(
-                "--bootstrap: founds a cluster of one; drop it or --bootstrap-expect"
+                "--bootstrap: creates a single-node cluster; remove it or --bootstrap-expect"
             )
         values["bootstrap_expect"] = 1
     if not values.get("server", True) and not values.get("bootstrap_expect"):
         values.setdefault("read_replica", True)
     if values.get("tls_verify_clients"):
-        # DNS knows no certificates: others could read the registry.
+        # DNS has no client certificates, so it would expose the catalog to any client.
         values.setdefault("dns_port", -1)
     return Config(**values)
 
 
 def _check(config: Config) -> None:
-    """Check settings against each other.
+    """Validate the settings against each other.
 
     Raises:
-        SettingError: Two settings do not fit together.
+        SettingError: Two settings conflict.
     """
     if not config.data_dir and not config.dev:
-        raise SettingError("--data-dir: must be given (or --dev for a throw-away node)")
+        raise SettingError("--data-dir: required (or use --dev for a temporary node)")
     if config.heartbeat_ms % config.tick_ms:
         raise SettingError(
             f"--heartbeat-ms: {config.heartbeat_ms} is not a multiple of "
@@ -220,7 +220,7 @@ def _check(config: Config) -> None:
     if config.election_timeout_ms < 3 * config.heartbeat_ms:
         raise SettingError(
             f"--election-timeout-ms: {config.election_timeout_ms} is less than three times "
-            f"--heartbeat-ms, {config.heartbeat_ms}: one lost heartbeat would cost the leader"
+            f"--heartbeat-ms, {config.heartbeat_ms}: one lost heartbeat could start an election"
         )
     if config.election_timeout_ms % config.tick_ms:
         raise SettingError(
@@ -229,7 +229,7 @@ def _check(config: Config) -> None:
         )
     _check_tls(config)
     if config.peer_port and config.peer_port == config.http_port:
-        raise SettingError(f"--peer-port: {config.peer_port} is the HTTP port too")
+        raise SettingError(f"--peer-port: {config.peer_port} is also the HTTP port")
 
 
 def _check_acl(config: Config, given: Mapping[str, Value]) -> None:
@@ -260,17 +260,17 @@ def _check_tls(config: Config) -> None:
         )
     if bool(config.tls_cert_file) != bool(config.tls_key_file):
         missing = "--tls-key-file" if config.tls_cert_file else "--tls-cert-file"
-        raise SettingError(f"{missing}: certificate and key are given together or not at all")
+        raise SettingError(f"{missing}: the certificate and the key must be set together")
     if not config.tls_cert_file:
         if config.tls_verify_clients:
-            raise SettingError("--tls-verify-clients: needs --tls-cert-file and --tls-key-file")
+            raise SettingError("--tls-verify-clients: requires --tls-cert-file and --tls-key-file")
         return
     if config.tls_ca_file:
         return
     if config.tls_peers != "off":
         raise SettingError(
-            "--tls-ca-file: must be given, since nodes verify each other's certificates (or --tls-peers=off, "
-            "for HTTPS alone)"
+            "--tls-ca-file: required, because nodes verify each other's certificates (or use "
+            "--tls-peers=off for HTTPS only)"
         )
     if config.tls_verify_clients:
-        raise SettingError("--tls-verify-clients: needs --tls-ca-file to verify them against")
+        raise SettingError("--tls-verify-clients: requires --tls-ca-file")

@@ -1,4 +1,4 @@
-"""Notices: what an operator should know about the settings though the node can start."""
+"""Warnings about the configuration that do not prevent the node from starting."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Notice(NamedTuple):
-    """One line for the log, kept until logging works."""
+    """A log line that is buffered until logging is configured."""
 
     event: str
     """The name of the log event."""

@@ -1,8 +1,9 @@
-"""Checks that every protection in a Consul configuration takes effect.
+"""Checks that every security setting ("protection") in a Consul configuration takes effect.
 
-A key that restricts access either maps to a setting (``consul_json``), or has an entry in ``_REQUIREMENTS``
-that states which settings provide the same protection. If they do not, the node does not start. Unknown keys
-that look like a protection, such as ``acl.enabeld``, stop the start too.
+A key that restricts access either maps to a setting (``consul_json``), or has an entry in
+``_REQUIREMENTS`` that states which settings provide the same protection. If they do not, the node does
+not start. An unknown key that looks like a security setting, such as ``acl.enabeld``, is a startup
+error too.
 """
 
 from __future__ import annotations
@@ -189,7 +190,7 @@ _REQUIREMENTS: Final[Mapping[str, _Requirement]] = {
 
 
 def has_requirement(key: str) -> bool:
-    """Whether ``check_protections`` decides about this key."""
+    """Whether ``check_protections`` handles this key."""
     return key in _REQUIREMENTS
 
 

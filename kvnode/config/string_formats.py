@@ -1,4 +1,4 @@
-"""Checks texts by what they are: a path, a host, an address and so on, see ``Setting.form``."""
+"""Validates string settings by their format: path, host, address and so on. See ``Setting.form``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvnode.net.addresses import parse_address
 from kvnode.text.decoding import parse_duration_s, trim
 
 _TEXT_CHARACTERS_MAX = 512
-"""Of a name or an address: peers refuse longer ones."""
+"""The maximum length of a name or an address. Peers reject longer ones."""
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _URL = re.compile(r"https?://[^\s/]+(/\S*)?", re.IGNORECASE)
 _KEY = re.compile(r"[a-zA-Z0-9_-]+")
@@ -26,10 +26,10 @@ _VALUE_CHARACTERS_MAX = 512
 
 
 def formed(setting: Setting, raw: str, where: str) -> str:
-    """Trim a text and check it against the setting's form.
+    """Trim a string and validate it against the setting's format.
 
     Raises:
-        SettingError: It does not fit. The message begins with ``where`` and names the value.
+        SettingError: The string is invalid. The message begins with ``where`` and quotes the value.
     """
     if setting.form == "whole":
         return raw
@@ -38,10 +38,10 @@ def formed(setting: Setting, raw: str, where: str) -> str:
         return own_address(text, where)
     if setting.form == "path":
         if raw != text and os.path.lexists(raw):
-            return raw  # a file's name may well end in a space
+            return raw  # the name of an existing file can end in a space
         if any(character < " " for character in text):
-            raise SettingError(f"{where}: {raw!r} has a line end or a control character inside")
-        # A shell leaves the ~ of --data-dir=~/data alone.
+            raise SettingError(f"{where}: {raw!r} contains a line break or a control character")
+        # A shell does not expand the ~ in --data-dir=~/data.
         return text if os.path.lexists(text) else os.path.expanduser(text)
     if setting.form == "header":
         return _header(text, where)
@@ -51,13 +51,13 @@ def formed(setting: Setting, raw: str, where: str) -> str:
         _check_ttl(text, where)
     elif len(text) > _TEXT_CHARACTERS_MAX:
         raise SettingError(
-            f"{where}: {text[:40]!r}… has {len(text)} characters, at most "
-            f"{_TEXT_CHARACTERS_MAX} are taken"
+            f"{where}: {text[:40]!r}… has {len(text)} characters; the limit is "
+            f"{_TEXT_CHARACTERS_MAX}"
         )
     if not is_unicode(text):
-        raise SettingError(f"{where}: {raw!r} is no UTF-8 text")
+        raise SettingError(f"{where}: {raw!r} is not valid UTF-8")
     if not text.isprintable():
-        raise SettingError(f"{where}: {raw!r} has a line end or an invisible character inside")
+        raise SettingError(f"{where}: {raw!r} contains a line break or an invisible character")
     if setting.form == "url":
         return _url(text, where)
     if setting.form == "uuid":
@@ -77,7 +77,7 @@ def formed(setting: Setting, raw: str, where: str) -> str:
 
 
 def is_unicode(text: str) -> bool:
-    """Whether a variable or an argument was UTF-8; Python keeps other bytes as lone surrogates."""
+    """Whether a variable or an argument was valid UTF-8. Python decodes other bytes as lone surrogates."""
     return not any("\ud800" <= character <= "\udfff" for character in text)
 
 
@@ -85,24 +85,24 @@ def _check_address(text: str, form: str, where: str) -> None:
     if not text or (text == "*" and form != "address"):
         return
     if text.startswith("unix:"):
-        raise SettingError(f"{where}: {text!r} is a Unix socket, and only TCP is served")
+        raise SettingError(f"{where}: {text!r} is a Unix socket; only TCP is supported")
     try:
         address = parse_address(text, 0)
     except ValueError as error:
         raise SettingError(f"{where}: {error}") from error
     if form != "address" and text.strip("[]") != address.host:
-        raise SettingError(f"{where}: {text!r} has a port, which is a setting of its own")
+        raise SettingError(f"{where}: {text!r} includes a port; set the port separately")
 
 
 def _url(text: str, where: str) -> str:
     if text and not _URL.fullmatch(text):
-        raise SettingError(f"{where}: {text!r} is no address that begins with http:// or https://")
+        raise SettingError(f"{where}: {text!r} is not a URL that begins with http:// or https://")
     return text
 
 
 def _uuid(text: str, where: str) -> str:
     if text and not _UUID.fullmatch(text):
-        raise SettingError(f"{where}: {text!r} is no UUID")
+        raise SettingError(f"{where}: {text!r} is not a UUID")
     return text.lower()
 
 
@@ -140,12 +140,12 @@ def _check_pair(text: str, where: str) -> None:
     key, colon, value = text.partition(":")
     if not colon or not _KEY.fullmatch(key) or key.startswith("consul-"):
         raise SettingError(
-            f"{where}: {text!r} is no key:value with a key of letters, digits, - and _ that does not begin "
-            "with consul-"
+            f"{where}: {text!r} is not key:value; the key may contain letters, digits, - and _, "
+            "and must not begin with consul-"
         )
     if len(key) > _KEY_CHARACTERS_MAX or len(value) > _VALUE_CHARACTERS_MAX:
-        most = f"{_KEY_CHARACTERS_MAX} characters and a value of {_VALUE_CHARACTERS_MAX}"
-        raise SettingError(f"{where}: {text[:40]!r}… is too long; a key has at most {most}")
+        most = f"{_KEY_CHARACTERS_MAX} characters for a key and {_VALUE_CHARACTERS_MAX} for a value"
+        raise SettingError(f"{where}: {text[:40]!r}… is too long; the limit is {most}")
 
 
 def _check_ttl(text: str, where: str) -> None:
@@ -155,4 +155,4 @@ def _check_ttl(text: str, where: str) -> None:
     except ValueError:
         is_ttl = False
     if not is_ttl:
-        raise SettingError(f"{where}: {text!r} is no name:duration such as web:10s")
+        raise SettingError(f"{where}: {text!r} is not name:duration, such as web:10s")

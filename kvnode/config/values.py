@@ -1,4 +1,4 @@
-"""Converts what was given into a setting's type, and checks units and bounds."""
+"""Converts raw values to a setting's type, and validates their unit and range."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SIZES = {
 }  # fmt: skip
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([a-zA-Z]*)")
 _NUMBER_CHARACTERS_MAX = 400
-"""Searching a much longer text for units could take seconds."""
+"""Parsing the units of a much longer string could take seconds."""
 _TRUE = frozenset({"1", "t", "true", "yes", "on"})
 _FALSE = frozenset({"0", "f", "false", "no", "off"})
 _SYNONYMS = {
@@ -32,28 +32,28 @@ _SYNONYMS = {
 
 
 def is_off(raw: Any) -> bool:
-    """Whether a value from a file is empty, or turns a switch off."""
+    """Whether a value from a file is empty or false."""
     return not raw or (isinstance(raw, str) and trim(raw).lower() in _FALSE)
 
 
 def convert(setting: Setting, raw: Any, where: str) -> Value:
-    """Convert a value to the setting's type and check its bounds.
+    """Convert a value to the setting's type and check its range.
 
     Args:
-        setting: The setting.
-        raw: Text from a flag or a variable, or a plain value from a file.
-        where: Where it was given, for the error: ``--http-port``, ``ports.http in x.json``.
+        setting: The declaration of the setting.
+        raw: A string from a flag or a variable, or a parsed value from a file.
+        where: The source of the value, for error messages: ``--http-port``, ``ports.http in x.json``.
 
     Raises:
-        SettingError: It cannot be used. The message begins with ``where``.
+        SettingError: The value is invalid. The message begins with ``where``.
     """
     match setting.kind:
         case "str":
             return _text(setting, raw, where)
         case "bool":
-            return _switch(raw, where)
+            return _boolean(raw, where)
         case "list":
-            return _several(setting, raw, where)
+            return _list(setting, raw, where)
         case "int":
             number = _bounded(setting, _number(setting, raw, where), where)
             if number != int(number):
@@ -66,21 +66,21 @@ def convert(setting: Setting, raw: Any, where: str) -> Value:
 def _text(setting: Setting, raw: Any, where: str) -> str:
     if not isinstance(raw, str):
         shown = type(raw).__name__ if setting.secret else repr(raw)
-        raise SettingError(f"{where}: expected text, not {shown}")
-    if setting.secret:  # whoever uses it checks it
+        raise SettingError(f"{where}: expected a string, not {shown}")
+    if setting.secret:  # validated where it is used
         if not is_unicode(raw):
-            raise SettingError(f"{where}: no UTF-8 text")
+            raise SettingError(f"{where}: not valid UTF-8")
         return raw
     if not setting.choices:
         return formed(setting, raw, where)
     word = trim(raw).lower()
     word = _SYNONYMS.get(word, word)
     if word not in setting.choices:
-        raise SettingError(f"{where}: {raw!r} is none of {', '.join(setting.choices)}")
+        raise SettingError(f"{where}: {raw!r} is not one of {', '.join(setting.choices)}")
     return word
 
 
-def _switch(raw: Any, where: str) -> bool:
+def _boolean(raw: Any, where: str) -> bool:
     if isinstance(raw, bool):
         return raw
     word = trim(str(raw)).lower()
@@ -91,38 +91,38 @@ def _switch(raw: Any, where: str) -> bool:
     raise SettingError(f"{where}: {raw!r} is neither true nor false")
 
 
-def _several(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:
+def _list(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:
     if setting.form in ("pair", "ttl", "header") and isinstance(raw, dict):
         raw = [f"{key}:{value}" if isinstance(value, str) else value for key, value in raw.items()]
     if isinstance(raw, str):
         parts = _split(setting, raw)
     elif isinstance(raw, list | tuple) and all(isinstance(part, str) for part in raw):
-        # A template may have joined several addresses into one item; other lists are separated already.
+        # A template may have joined several addresses into one item. Other lists are already split.
         parts = list(raw)
         if setting.form == "address":
             parts = [part for text in raw for part in _split(setting, text)]
     else:
         shown = type(raw).__name__ if setting.secret else repr(raw)
-        raise SettingError(f"{where}: expected a list of texts, not {shown}")
-    return tuple([part if _is_query(part) else formed(setting, part, where) for part in parts])
+        raise SettingError(f"{where}: expected a list of strings, not {shown}")
+    return tuple([part if _is_cloud_join(part) else formed(setting, part, where) for part in parts])
 
 
 def _split(setting: Setting, raw: str) -> list[str]:
-    """Split a list as people write it; no address has a comma or a space."""
+    """Split a string into list items. Addresses are separated by commas or whitespace."""
     match setting.form:
         case "whole" | "header":
             return [raw]
         case "path":
             parts = [raw] if os.path.lexists(raw) else trim(raw).split(",")
-        case "pair":  # a:b,c:d are two, a:b,c is one
+        case "pair":  # a:b,c:d is two pairs, but a:b,c is one
             parts = trim(raw).split(",")
             parts = parts if all(":" in part for part in parts) else [raw]
         case _:
-            parts = [raw] if _is_query(raw) else re.split(r"[,\s]", trim(raw))
+            parts = [raw] if _is_cloud_join(raw) else re.split(r"[,\s]", trim(raw))
     return [part for part in parts if part.strip()]
 
 
-def _is_query(text: str) -> bool:
+def _is_cloud_join(text: str) -> bool:
     """Whether this is Consul's ``provider=k8s label_selector="a=b,c=d"``, which is one item."""
     return "provider=" in text
 
@@ -154,7 +154,7 @@ def _number(setting: Setting, raw: Any, where: str) -> float:
 
 
 def _finite(number: float) -> float:
-    """Return infinity for an integer beyond every float, so that it can be compared and printed."""
+    """Map an integer that overflows a float to infinity, so that it can be compared and printed."""
     try:
         float(number)
     except OverflowError:
@@ -166,9 +166,9 @@ def _bounded(setting: Setting, number: float, where: str) -> float:
     assert setting.bounds, "every number has bounds"
     least, most = setting.bounds
     unit = f" {setting.unit}" if setting.unit else ""
-    # Written so that nan, which compares false with everything, is refused too.
+    # The negated comparisons also reject NaN.
     if not number >= least:
-        raise SettingError(f"{where}: {number:g}{unit} is below the least, {least:g}{unit}")
+        raise SettingError(f"{where}: {number:g}{unit} is below the minimum, {least:g}{unit}")
     if not number <= most:
-        raise SettingError(f"{where}: {number:g}{unit} is above the most, {most:g}{unit}")
+        raise SettingError(f"{where}: {number:g}{unit} is above the maximum, {most:g}{unit}")
     return number

@@ -1,22 +1,23 @@
-"""Files in which people keep configuration, read as keys and values, and written again.
+"""Converts between configuration files and keys, for ``kvnode kv import``, ``export`` and ``sync``.
 
-Vocabulary: an *item* is one key with its value and flags (``Item``); a *form* is a kind of file (``Form``); a
-*tree* is nested names, as YAML, TOML and JSON have them. ``app: {port: 80}`` is the key ``app/port``.
+An ``Item`` is one key with its value and flags, and a ``Form`` is a file format. A *tree* is a nested
+mapping, as in YAML, TOML and JSON: ``app: {port: 80}`` is the key ``app/port``.
 
-- ``forms.py`` finds out the form by a file's name and content, and reads or writes it.
-- ``consul.py`` has Consul's JSON, ``trees.py`` JSON, YAML and TOML, ``lines.py`` files of ``name=value``,
-  ``manifests.py`` ConfigMaps and Secrets, ``folders.py`` a folder with a file for each key.
+- ``conversion.py`` detects the format from a file's name and content, and reads or writes it.
+- ``consul.py`` handles Consul's JSON export, ``trees.py`` JSON, YAML and TOML, ``lines.py`` files of
+  ``name=value`` lines, ``manifests.py`` ConfigMaps and Secrets, and ``folders.py`` a directory with one
+  file per key.
 
 Invariants:
 
-- A value is the text that stands in the file: ``1.10``, ``0777`` and ``yes`` are stored as they are written.
-- Byte-order marks, UTF-16 and Windows' line ends change nothing about the result.
-- What is written is read again before it is given out. A key that would come back differently is refused by
-  its name.
-- A file that can be understood in two ways is refused, with a sentence that says why.
-- An error never shows a value: it may be a secret.
+- A value is the literal text in the file: ``1.10``, ``0777`` and ``yes`` are stored as written.
+- Byte order marks, UTF-16 and Windows line endings do not affect the result.
+- Output is parsed again before it is returned. A key that does not survive this round trip is an error
+  that names the key.
+- An ambiguous file is rejected, with the reason.
+- An error never contains a value, because it may be a secret.
 
-What it does not do: replace variables within values, keep comments or the order of keys.
+Variables in values are not expanded, and neither comments nor the order of keys are preserved.
 """
 
 from kvnode.formats.conversion import Form, read, write

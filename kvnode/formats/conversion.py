@@ -1,4 +1,4 @@
-"""Finds out the form of a file, reads it, and writes items in any form."""
+"""Detects the format of a file, and reads and writes items in every supported format."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _SHOWN_MAX: Final = 10
 
 
 class Form(StrEnum):
-    """Kinds of files."""
+    """The supported file formats."""
 
     consul = "consul"
     json = "json"
@@ -35,30 +35,30 @@ _SUFFIXES: Final = {
     ".properties": Form.properties, ".env": Form.env,
 }  # fmt: skip
 _HEADER: Final = re.compile(r"\[[^\[\]{},]+\][ \t]*(\n|$)")
-"""The first line of a section."""
+"""A section header in INI or TOML."""
 _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
-"""A line that is YAML's, and not ``name=value``."""
+"""A ``name: value`` line, which indicates YAML."""
 
 
 # -- reading ------------------------------------------------------------------------------------------
 
 
 def read(content: bytes, name: str = "", form: Form | None = None) -> list[Item]:
-    """Return the keys in a file, in any encoding and with any line end.
+    """Parse a file into keys. UTF-8, UTF-16 and all line endings are accepted.
 
     Args:
-        content: The file's bytes.
-        name: Its name or path; empty: there is none.
-        form: What it is; None: its name says it, or else its content.
+        content: The bytes of the file.
+        name: Its name or path, if it has one.
+        form: Its format. If None, it is detected from the name, or else from the content.
 
     Raises:
-        ValueError: It is something else, or can be understood in more than one way.
+        ValueError: The file is invalid or ambiguous.
     """
     if form is Form.consul:
         return consul.parse(content)
     text = decode_text(content).replace("\r\n", "\n").replace("\r", "\n")
     if not text.strip():
-        raise ValueError("it is empty")
+        raise ValueError("the input is empty")
     form = form or _form_of(PurePath(name).name.lower())
     match form:
         case None:
@@ -90,7 +90,7 @@ def _read_yaml(text: str) -> list[Item]:
     if any(map(manifests.is_manifest, documents)):
         return manifests.parse(documents)
     if len(documents) != 1:
-        raise ValueError(f"there are {len(documents)} documents in it, and not one")
+        raise ValueError(f"expected one YAML document, found {len(documents)}")
     return trees.flatten(documents[0])
 
 
@@ -103,7 +103,7 @@ _LINES: Final[Mapping[Form, Callable[[str], list[Item]]]] = {
 
 
 def _read_unnamed(content: bytes, text: str) -> list[Item]:
-    """Read what only its content describes: every form that fits must lead to the same keys."""
+    """Detect the format from the content alone. All formats that parse it must yield the same keys."""
     start = text.lstrip()
     if start[0] in "{[":
         try:
@@ -122,9 +122,9 @@ def _read_unnamed(content: bytes, text: str) -> list[Item]:
         except ValueError:
             continue
     if not found:
-        raise ValueError("it is none of the known forms; --format NAME says what is wrong with it")
+        raise ValueError("unrecognized format; specify one with --format to see the parse error")
     if Form.properties in found:
-        # To Java, quotes belong to a value. Without a name that says so, they are taken for quotes.
+        # In Java, quotes are part of the value. Without a .properties name, treat them as quoting.
         found[Form.properties] = [
             text_item(item.key, lines.unquoted(item.value.decode()))
             for item in found[Form.properties]
@@ -132,7 +132,8 @@ def _read_unnamed(content: bytes, text: str) -> list[Item]:
     first, *others = found.values()
     if any(_values(other) != _values(first) for other in others):
         raise ValueError(
-            f"it could be {' or '.join(found)}, which would not give the same; say which by --format"
+            f"the format could be {' or '.join(found)}, with different results; specify one with "
+            "--format"
         )
     return first
 
@@ -145,29 +146,31 @@ def _values(items: Sequence[Item]) -> dict[str, bytes]:
 
 
 def write(items: Sequence[Item], form: Form, name: str = "") -> bytes:
-    """Return a file that ``read`` understands as the same keys and values.
+    """Serialize items so that ``read`` returns the same keys and values.
 
     Args:
-        items: At least one, unless the form is Consul's.
-        form: Only Consul's holds flags.
-        name: What a ConfigMap or a Secret is called.
+        items: The keys. Only Consul's format accepts an empty list.
+        form: The format. Only Consul's format includes flags.
+        name: The name of a ConfigMap or Secret.
 
     Raises:
-        ValueError: The form cannot hold some of the keys; they are named.
+        ValueError: The format cannot represent some of the keys. The message names them.
     """
     if form is Form.consul:
         return consul.dump(items)
-    written = _written(items, form, name)
+    written = _round_trip(items, form, name)
     if written is not None:
         return written
-    lost = [item.key for item in items if _written([item], form, name) is None]
+    lost = [item.key for item in items if _round_trip([item], form, name) is None]
     shown = ", ".join(lost[:_SHOWN_MAX]) or "these keys together"
     more = f" and {len(lost) - _SHOWN_MAX} more" if len(lost) > _SHOWN_MAX else ""
-    raise ValueError(f"{form} cannot hold {shown}{more}; consul holds every key and value")
+    raise ValueError(
+        f"{form} cannot represent {shown}{more}; the consul format supports every key and value"
+    )
 
 
-def _written(items: Sequence[Item], form: Form, name: str) -> bytes | None:
-    """Write items and read them again; None if that changes anything."""
+def _round_trip(items: Sequence[Item], form: Form, name: str) -> bytes | None:
+    """Serialize items, or return None if parsing the result does not give them back."""
     try:
         content = _dump(items, form, name).encode()
         return content if _values(read(content, form=form)) == _values(items) else None

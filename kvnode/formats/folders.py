@@ -1,7 +1,7 @@
-"""A folder with a file for each key: ``db/host`` is the file ``host`` in the folder ``db``.
+"""A directory with one file per key: ``db/host`` is the file ``host`` in the directory ``db``.
 
-Left out when it is read: ``.git``, and names that begin with two dots, which Kubernetes' volumes and ``kvnode
-sync`` use for themselves. So no key may be called like that when a folder is written.
+Reading skips ``.git`` and names that begin with two dots, which Kubernetes volumes and ``kvnode sync``
+use internally. Keys with such names therefore cannot be written.
 """
 
 from __future__ import annotations
@@ -17,23 +17,24 @@ from kvnode.formats.items import Item
 from kvnode.limits import LINKED_DATA
 
 DATA: Final = "..data"
-"""Link to the folder that holds the present state, in a ConfigMap's volume and below ``kvnode sync``."""
+"""The symlink to the directory with the current files, in a ConfigMap volume and for ``kvnode sync``."""
 _VERSION: Final = "..version-"
 _NAME_BYTES_MAX: Final = 255
 
 
 def read_folder(folder: Path) -> list[Item]:
-    """Return every file below a folder, by its path.
+    """Return every file under a directory, keyed by its relative path.
 
     Raises:
-        ValueError: An entry is not a file, a link leads out of the folder, or links repeat too much data.
-        OSError: It cannot be read.
+        ValueError: An entry is not a regular file, a link leaves the directory, or links repeat too
+            much data.
+        OSError: The directory or a file cannot be read.
     """
     root = folder.resolve()
     if (folder / DATA).is_dir():
-        folder = (folder / DATA).resolve()  # one state, also while it is being replaced
+        folder = (folder / DATA).resolve()  # read one version, even while it is being replaced
         if not _is_within(folder, root):
-            raise ValueError(f"{root / DATA}: a link out of the folder")
+            raise ValueError(f"{root / DATA}: the link points outside the directory")
         root = folder
     items, seen, repeated = [], set(), 0
     for path in _files(folder, root):
@@ -55,65 +56,68 @@ def _files(folder: Path, root: Path) -> Iterator[Path]:
         elif path.is_file() and _is_within(path.resolve(), root):
             yield path
         elif path.is_symlink():
-            raise ValueError(f"{path}: a link to a folder, to nothing, or out of the folder")
+            raise ValueError(
+                f"{path}: the link is dangling, or points to a directory or outside the directory"
+            )
         else:
-            raise ValueError(f"{path} is no file")
+            raise ValueError(f"{path} is not a regular file")
 
 
 def _is_within(path: Path, root: Path) -> bool:
-    """Whether a link's target may be read: a folder from elsewhere may hold links to anybody's secrets."""
+    """Whether a link's target may be read. An untrusted directory could link to the user's secrets."""
     return path.is_relative_to(root) and ".git" not in path.relative_to(root).parts
 
 
 def is_left_out(name: str) -> bool:
-    """Whether a file or folder of this name is none of the configuration's."""
+    """Whether a file or directory with this name is internal, and not part of the configuration."""
     return name == ".git" or name.startswith("..")
 
 
 def file_names(items: Sequence[Item]) -> dict[str, bytes]:
-    """Return the files for items, by their paths. An empty key that ends in a slash is a folder: none.
+    """Map relative paths to file contents. Folder markers (empty keys that end in a slash) are omitted.
 
     Raises:
-        ValueError: A key cannot be a file below a folder.
+        ValueError: A key is not a valid relative file path.
     """
     files = {i.key: i.value for i in items if i.value or not (i.key.endswith("/") or not i.key)}
     for key in files:
-        why = _obstacle(key)
+        why = _path_problem(key)
         if why:
             raise ValueError(f"{key!r} cannot be a file: {why}")
         parts = key.split("/")
         above = next((a for n in range(1, len(parts)) if (a := "/".join(parts[:n])) in files), None)
         if above is not None:
-            raise ValueError(f"{key!r} cannot be a file: {above!r} is one, and no folder")
+            raise ValueError(f"{key!r} cannot be a file: {above!r} is a file, not a directory")
     return files
 
 
-def _obstacle(key: str) -> str:
+def _path_problem(key: str) -> str:
     for name in key.split("/"):
         if name in ("", "."):
-            return "a part of it has no name"
+            return "it has an empty path segment"
         if is_left_out(name):
-            return f"{name!r} is no name for a file here"
+            return f"the name {name!r} is reserved"
         if "\0" in name or len(os.fsencode(name)) > _NAME_BYTES_MAX:
-            return "a part of it is too long, or has a zero byte"
+            return "a path segment is too long or contains a zero byte"
     return ""
 
 
 def write_folder(folder: Path, files: Mapping[str, bytes]) -> bool:
-    """Replace all files of a folder in one step, and return whether anything changed.
+    """Atomically replace all files in a directory, and return whether anything changed.
 
-    The files lie in a folder of their own, to which the link ``..data`` leads; links beside it have the names
-    of the files. Exchanging that one link changes all of them, as in a ConfigMap's volume.
+    The files are in a versioned subdirectory that the symlink ``..data`` points to, and each top-level
+    name is a symlink through ``..data``. Swapping that one link updates all files, as in a ConfigMap
+    volume.
 
     Raises:
-        ValueError: Something else has the name of one of them. Nothing was changed.
-        OSError: They cannot be written. What was there before is still there.
+        ValueError: A name is taken by a file that kvnode did not create. Nothing was changed.
+        OSError: The files cannot be written. The previous ones remain.
     """
     folder.mkdir(parents=True, exist_ok=True)
     names = {name.partition("/")[0] for name in files}
     for name in names:
         if os.path.lexists(folder / name) and not _is_ours(folder / name):
-            raise ValueError(f"{folder / name} is there already, and is none of the store's")
+            raise ValueError(f"{folder / name} already exists and was not created by kvnode sync")
     data = folder / DATA
     is_new = not data.is_dir() or {i.key: i.value for i in read_folder(folder)} != files
     if is_new:
@@ -125,7 +129,7 @@ def write_folder(folder: Path, files: Mapping[str, bytes]) -> bool:
                 (version / name).write_bytes(value)
             _link(data, version.name)
         except OSError:
-            shutil.rmtree(version, ignore_errors=True)  # a full disk would stay full
+            shutil.rmtree(version, ignore_errors=True)  # otherwise a full disk would stay full
             raise
     for name in names:
         if not os.path.lexists(folder / name):
@@ -144,7 +148,7 @@ def _is_ours(path: Path) -> bool:
 
 
 def _link(path: Path, target: str) -> None:
-    """Create or exchange a link in one step."""
+    """Atomically create or replace a symlink."""
     fresh = path.with_name(f"..new-{uuid.uuid4().hex}")
     try:
         fresh.symlink_to(target)

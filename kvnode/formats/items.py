@@ -1,4 +1,4 @@
-"""One key as a file holds it."""
+"""``Item``, the representation of a key that all file formats share."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Item(NamedTuple):
     key: str
     value: bytes
     flags: int = 0
-    """Only Consul's JSON has them."""
+    """Only Consul's JSON format includes flags."""
 
 
 def within_limit(items: Iterable[Item]) -> Iterator[Item]:
@@ -30,13 +30,13 @@ def within_limit(items: Iterable[Item]) -> Iterator[Item]:
 
 
 def text_item(key: str, text: str) -> Item:
-    """Return an item for text.
+    """Return an item whose value is the UTF-8 encoding of a string.
 
     Raises:
-        ValueError: It contains half a character, as JSON can.
+        ValueError: The string contains a lone surrogate, which JSON allows.
     """
     try:
         return Item(key, text.encode())
     except UnicodeEncodeError:
-        pass  # not chained: the error holds the value
-    raise ValueError(f"{key}: the value is no Unicode text")
+        pass  # not chained, because the exception contains the value
+    raise ValueError(f"{key}: the value is not valid Unicode")

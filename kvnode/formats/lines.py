@@ -1,7 +1,7 @@
-"""Files of lines with a name and a value: of variables (``.env``), Java's ``.properties``, ``.ini``.
+"""Line-based formats: ``.env``, Java's ``.properties`` and ``.ini``.
 
-All take and return text with Unix' line ends. Names are kept as they are: ``spring.datasource.url`` is one
-key, with dots. The sections of an ``.ini`` file become folders.
+All functions take and return text with Unix line endings. Names are not split:
+``spring.datasource.url`` is one key. The sections of an ``.ini`` file become key prefixes.
 """
 
 from __future__ import annotations
@@ -30,10 +30,11 @@ _MEANINGS: Final = {"n": "\n", "r": "\r", "t": "\t", "\n": ""}
 
 
 def load_env(text: str) -> list[Item]:
-    """Read ``NAME=value``, with or without quotes and ``export``. Of two equal names, the last counts.
+    """Parse ``NAME=value`` lines, with optional quotes and ``export``. If a name repeats, the last one
+    wins.
 
     Raises:
-        ValueError: A line is something else, or contains a reference such as ``${HOME}``.
+        ValueError: A line is invalid, or contains a reference such as ``${HOME}``.
     """
     found: dict[str, Item] = {}
     at, number = 0, 1
@@ -53,18 +54,20 @@ def load_env(text: str) -> list[Item]:
     return list(found.values())
 
 
-def _env_value(line: re.Match[str], whose: str) -> str:
+def _env_value(line: re.Match[str], location: str) -> str:
     if line["single"] is not None:
         return line["single"]
     value = line["double"]
     if value is None:
         value = re.sub(r"(?<![ \t])[ \t]+#.*", "", line["plain"]).strip()
         if value[:1] in ("'", '"'):
-            raise ValueError(f"{whose} has a quote that is not closed, or text behind it")
+            raise ValueError(
+                f"{location} has an unterminated quote, or text after the closing quote"
+            )
     if _REFERENCE.search(value):
         raise ValueError(
-            f"{whose} refers to something else by a dollar sign, which is not replaced here; put the value "
-            "into single quotes to keep it as it is"
+            f"{location} contains a $ reference, which is not expanded; put the value in single "
+            "quotes to store it literally"
         )
     if line["double"] is None:
         return value
@@ -72,7 +75,7 @@ def _env_value(line: re.Match[str], whose: str) -> str:
 
 
 def dump_env(items: Sequence[Item]) -> str:
-    """Write variables so that shells, containers and this program read them alike, as far as possible."""
+    """Write a ``.env`` file that shells, container runtimes and kvnode parse alike, as far as possible."""
     return "".join(f"{item.key}={_env_quoted(item.value.decode())}\n" for item in items)
 
 
@@ -94,7 +97,7 @@ _CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 
 
 def load_properties(text: str) -> list[Item]:
-    """Read Java's properties. Of two equal names, the last counts.
+    """Parse Java properties. If a name repeats, the last one wins.
 
     Raises:
         ValueError: A line has neither ``=`` nor ``:``.
@@ -103,14 +106,14 @@ def load_properties(text: str) -> list[Item]:
     for number, line in _logical_lines(text):
         match = _PROPERTY.fullmatch(line)
         if match is None or not match["sign"]:
-            raise ValueError(f"line {number} has no name with = or : behind it")
+            raise ValueError(f"line {number} is not a name followed by = or :")
         name = _unescaped(match["name"])
         found[name] = text_item(name, _unescaped(match["value"]))
     return list(found.values())
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
-    """Join lines that end in a backslash with the next one; leave out comments."""
+    """Yield lines with their numbers. Continuation lines are joined, and comments are skipped."""
     joined, begun = "", 0
     for number, line in enumerate(text.split("\n"), 1):
         part = line.lstrip(" \t\f")
@@ -164,14 +167,14 @@ def _escaped(text: str, special: str) -> str:
 # -- sections -----------------------------------------------------------------------------------------
 
 _TOP: Final = "\0"
-"""Stands for the lines before the first section."""
+"""The name of the implicit section before the first header."""
 
 
 _QUOTED: Final = re.compile(r"""(["'])(?P<inner>(?:(?!\1)[^\n])*)\1([ \t]*[;#].*)?""")
 
 
 def unquoted(value: str) -> str:
-    """Return a value without the quotes around it, and without a comment behind it."""
+    """Strip the quotes around a value and any comment after it."""
     quoted = _QUOTED.fullmatch(value)
     return quoted["inner"] if quoted else re.sub(r"(^|(?<![ \t])[ \t]+)[;#].*", "", value)
 
@@ -199,7 +202,7 @@ class _Lines:
         """Split a line as ``RawConfigParser.OPTCRE`` does, or raise ``ValueError`` without quoting it."""
         match = _OPTION.fullmatch(line)
         if match is None:
-            raise ValueError(f"line {self.number} is no name = value")
+            raise ValueError(f"line {self.number} is not name = value")
         return match
 
 
@@ -231,11 +234,11 @@ def load_ini(text: str) -> list[Item]:
             for name, value in parser.items(section)
         )
         return list(within_limit(items))
-    raise ValueError(f"line {lines.number}: {twice} is in it twice")
+    raise ValueError(f"line {lines.number}: {twice} appears twice")
 
 
 def dump_ini(items: Sequence[Item]) -> str:
-    """Write sections; a key's last part is the name, what is before it the section."""
+    """Write an ``.ini`` file. A key's last segment is the option name, and the rest is the section."""
     sections: dict[str, list[str]] = {"": []}
     for item in items:
         section, _, name = item.key.rpartition("/")

@@ -1,4 +1,4 @@
-"""Kubernetes' ConfigMaps and Secrets, as ``kubectl get -o yaml`` prints them and as people write them."""
+"""Kubernetes ConfigMaps and Secrets, handwritten or from ``kubectl get -o yaml``."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ _NAME: Final = re.compile(r"(?!\.\.)(?!\.$)[-._a-zA-Z0-9]{1,253}")
 
 
 def is_manifest(document: Any) -> bool:
-    """Whether a document is one of Kubernetes' objects."""
+    """Whether a document is a Kubernetes object."""
     return isinstance(document, dict) and {"apiVersion", "kind"} <= document.keys()
 
 
 def parse(documents: Sequence[Any]) -> list[Item]:
     """Return the entries of ConfigMaps and Secrets.
 
-    One object gives its entries as they are called; several give ``name/entry`` for each.
+    With a single object, the keys are the entries' names. With several, they are ``object/entry``.
 
     Raises:
-        ValueError: There is another kind of object in it, or an entry that is none.
+        ValueError: An object is of another kind, or an entry is invalid.
     """
     objects = [found for document in documents for found in _objects(document)]
     if not objects:
-        raise ValueError("there is no ConfigMap and no Secret in it")
+        raise ValueError("no ConfigMap or Secret found")
     found: dict[str, Item] = {}
     for item in within_limit(_all_entries(objects)):
         if item.key in found:
-            raise ValueError(f"{item.key} is in it twice")
+            raise ValueError(f"{item.key} appears twice")
         found[item.key] = item
     return list(found.values())
 
@@ -48,54 +48,52 @@ def _all_entries(objects: Sequence[Mapping[str, Any]]) -> Iterator[Item]:
 
 def _objects(document: Any) -> Iterator[Mapping[str, Any]]:
     if not is_manifest(document):
-        raise ValueError("one document is a Kubernetes object, another one is none")
+        raise ValueError("the file mixes Kubernetes objects with other documents")
     kind = document["kind"]
     if kind in KINDS:
         yield document
     elif str(kind).endswith("List"):
         items = document.get("items") or []
         if not isinstance(items, list):
-            raise ValueError("items is no list")
+            raise ValueError("items is not a list")
         for inner in items:
-            # The API leaves these two out within lists of one kind.
+            # The API omits these two fields in lists of a single kind.
             outer = {"apiVersion": "v1", "kind": str(kind).removesuffix("List")}
-            yield from _objects(outer | _members("one of items", inner))
+            yield from _objects(outer | _mapping("one of items", inner))
     else:
-        raise ValueError(
-            f"{kind} {_name(document)} is neither a ConfigMap nor a Secret; leave it out"
-        )
+        raise ValueError(f"{kind} {_name(document)} is neither a ConfigMap nor a Secret; remove it")
 
 
 def _name(document: Mapping[str, Any]) -> str:
-    return str(_members("metadata", document.get("metadata")).get("name") or "")
+    return str(_mapping("metadata", document.get("metadata")).get("name") or "")
 
 
-def _members(where: str, value: Any) -> dict[str, Any]:
-    members = value or {}
-    if not isinstance(members, dict) or not all(isinstance(name, str) for name in members):
-        raise ValueError(f"{where} is no object with names")
-    return members
+def _mapping(where: str, value: Any) -> dict[str, Any]:
+    mapping = value or {}
+    if not isinstance(mapping, dict) or not all(isinstance(name, str) for name in mapping):
+        raise ValueError(f"{where} is not an object with string keys")
+    return mapping
 
 
 def _entries(each: Mapping[str, Any], prefix: str) -> Iterator[Item]:
     is_secret = each["kind"] == "Secret"
     plain, coded = ("stringData", "data") if is_secret else ("data", "binaryData")
-    texts, encoded = _members(plain, each.get(plain)), _members(coded, each.get(coded))
+    texts, encoded = _mapping(plain, each.get(plain)), _mapping(coded, each.get(coded))
     for name, value in encoded.items():
         if is_secret and name in texts:
-            continue  # as the API server does
+            continue  # stringData takes precedence, as in the API server
         try:
             yield Item(f"{prefix}{name}", base64.b64decode("".join(value.split()), validate=True))
         except (Base64Error, AttributeError, ValueError):
-            raise ValueError(f"{prefix}{name}: the value is no base64 text") from None
+            raise ValueError(f"{prefix}{name}: the value is not valid base64") from None
     for name, value in texts.items():
         if not isinstance(value, str):
-            raise ValueError(f"{prefix}{name}: the value is no text")  # noqa: TRY004
+            raise ValueError(f"{prefix}{name}: the value is not a string")  # noqa: TRY004
         yield text_item(f"{prefix}{name}", value)
 
 
 def build(items: Sequence[Item], kind: str, name: str) -> dict[str, Any]:
-    """Return a ConfigMap or a Secret; entries whose names it cannot hold are left out."""
+    """Build a ConfigMap or a Secret. Items whose keys are not valid entry names are omitted."""
     texts: dict[str, str] = {}
     encoded: dict[str, str] = {}
     for item in items:

@@ -1,4 +1,4 @@
-"""JSON, YAML and TOML: names within names, which become keys with slashes."""
+"""JSON, YAML and TOML, whose nested names become keys with slashes."""
 
 from __future__ import annotations
 
@@ -15,33 +15,33 @@ from kvnode.limits import IMPORT_KEY, YAML_ALIAS_TEXT, YAML_ALIAS_VALUES
 from kvnode.text.toml import parse_toml
 
 KEYS_MAX: Final = 100_000
-"""References within YAML can make a short file an endless one."""
+"""The maximum number of keys in a file. YAML aliases can expand a short file almost without limit."""
 
 Tree = dict[str, Any]
-"""Names with texts, bytes or further trees."""
+"""Maps names to strings, bytes or subtrees."""
 
 
 # -- trees and items ----------------------------------------------------------------------------------
 
 
 def flatten(tree: Any) -> list[Item]:
-    """Return the items of a tree; members of a list have their number as name, from 0 on.
+    """Return the items of a tree. The elements of a list are named by their index, starting at 0.
 
     Raises:
-        ValueError: It holds what no key can stand for, or is no tree.
+        ValueError: The document is not a mapping, or has a value that a key cannot represent.
     """
     if not isinstance(tree, dict):
-        raise ValueError("there are no names in it")  # noqa: TRY004  # what is wrong is the document
+        raise ValueError("expected a mapping at the top level")  # noqa: TRY004
     found: dict[str, Item] = {}
     try:
         for item in within_limit(_leaves("", tree)):
             if item.key in found:
-                raise ValueError(f"{item.key} is in it twice")
+                raise ValueError(f"{item.key} appears twice")
             found[item.key] = item
             if len(found) > KEYS_MAX:
-                raise ValueError(f"there are more than {KEYS_MAX} keys in it")
+                raise ValueError(f"the file has more than {KEYS_MAX} keys")
     except RecursionError:
-        raise ValueError("it is nested too deeply, or contains itself") from None
+        raise ValueError("the document is nested too deeply, or contains itself") from None
     return list(found.values())
 
 
@@ -52,10 +52,10 @@ def _leaves(key: str, value: Any) -> Iterator[Item]:
             pairs = value.items() if isinstance(value, dict) else enumerate(value)
             for name, inner in pairs:
                 if name is None or isinstance(name, bytes | tuple):
-                    raise ValueError(f"{key or 'the file'} has a name that is no text")
+                    raise ValueError(f"{key or 'the file'} has a name that is not a string")
                 yield from _leaves(f"{key}/{name}" if key else str(name), inner)
         case dict() | list():
-            raise ValueError(f"{key or 'the file'} is empty: no key can stand for that")
+            raise ValueError(f"{key or 'the file'} is empty, which a key cannot represent")
         case None:
             raise ValueError(f'{key} has no value; an empty one is written as ""')
         case bytes():
@@ -67,11 +67,11 @@ def _leaves(key: str, value: Any) -> Iterator[Item]:
         case str() | int():
             yield text_item(key, str(value))
         case _:
-            raise ValueError(f"{key} is a {type(value).__name__}, which no key can stand for")
+            raise ValueError(f"{key} is a {type(value).__name__}, which a key cannot represent")
 
 
 def nest(items: Iterable[Item]) -> Tree:
-    """Return the tree of items. What lies below a key that has a value itself keeps its slashes."""
+    """Build a tree from items. Keys under a key that has its own value keep their slashes."""
     top: Tree = {}
     for item in sorted(items):
         inner, rest = top, item.key
@@ -91,20 +91,20 @@ def nest(items: Iterable[Item]) -> Tree:
 
 
 def load_json(content: bytes, text: str) -> Any:
-    """Read JSON; numbers stay the texts that they are.
+    """Parse JSON, keeping numbers as their literal text.
 
     Raises:
-        ValueError: It is not JSON, or has a name twice.
+        ValueError: The text is not valid JSON, or repeats a name.
     """
     load_file(content)  # its messages name the line
-    return json.loads(text, parse_int=str, parse_float=str, object_pairs_hook=_once_each)
+    return json.loads(text, parse_int=str, parse_float=str, object_pairs_hook=_reject_duplicates)
 
 
-def _once_each(pairs: Sequence[tuple[str, Any]]) -> Tree:
+def _reject_duplicates(pairs: Sequence[tuple[str, Any]]) -> Tree:
     names = dict(pairs)
     if len(names) < len(pairs):
         twice = Counter(name for name, _ in pairs).most_common(1)[0][0]
-        raise ValueError(f"{twice} is in it twice")
+        raise ValueError(f"{twice} appears twice")
     return names
 
 
@@ -114,7 +114,9 @@ def dump_json(items: Sequence[Item]) -> str:
 
 
 def _texts(items: Sequence[Item]) -> Tree:
-    """Return a tree for forms that have no bytes: those become something else, which is found out later."""
+    """Build a tree for formats without binary values. Invalid UTF-8 is replaced, so the round trip
+    fails.
+    """
     return nest(item._replace(value=item.value.decode(errors="replace").encode()) for item in items)
 
 
@@ -122,15 +124,15 @@ def _texts(items: Sequence[Item]) -> Tree:
 
 
 def load_yaml(text: str) -> list[Any]:
-    """Read the documents of a YAML file; numbers, dates and truth values stay the texts that they are.
+    """Parse the documents of a YAML file, keeping numbers, dates and booleans as their literal text.
 
     Raises:
-        ValueError: It is not YAML, repeats a key, or its aliases expand beyond the limits.
+        ValueError: The text is not valid YAML, repeats a key, or its aliases expand beyond the limits.
     """
     import yaml
 
     class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-        """Makes texts of plain words."""
+        """Loads plain scalars as strings."""
 
     for kind in ("int", "float", "bool", "timestamp", "value"):
         Loader.add_constructor(f"tag:yaml.org,2002:{kind}", Loader.construct_scalar)
@@ -146,12 +148,12 @@ def load_yaml(text: str) -> list[Any]:
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         where = "" if mark is None else f"line {mark.line + 1}: "
-        why = getattr(error, "problem", None) or "not a character of YAML"
+        why = getattr(error, "problem", None) or "invalid character"
         if "cannot start any token" in why and "\t" in text:
-            why += "; YAML is indented by spaces, not by tabs"
+            why += "; YAML is indented with spaces, not tabs"
         raise ValueError(f"{where}{why}") from None  # the error quotes the line
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the document is nested too deeply") from None
     return [document for document in documents if document is not None]
 
 
@@ -193,7 +195,7 @@ class _AliasMeter:
 
 
 def _check_names(node: Any, seen: set[int]) -> None:
-    """Refuse a mapping that has a name twice: YAML forbids it, and the parser takes the last."""
+    """Reject a mapping with a duplicate key. YAML forbids it, but the parser would keep the last one."""
     if id(node) in seen or isinstance(node.value, str):
         return
     seen.add(id(node))
@@ -205,17 +207,17 @@ def _check_names(node: Any, seen: set[int]) -> None:
         name, value = part
         if isinstance(name.value, str):
             if name.value in names:
-                raise ValueError(f"line {name.start_mark.line + 1}: {name.value} is in it twice")
+                raise ValueError(f"line {name.start_mark.line + 1}: {name.value} appears twice")
             names.add(name.value)
         _check_names(value, seen)
 
 
 def dump_yaml(tree: Tree) -> str:
-    """Write a YAML document; texts of several lines stay readable."""
+    """Write a YAML document, with multi-line strings as readable blocks."""
     import yaml
 
     class Dumper(yaml.SafeDumper):  # type: ignore[misc]
-        """Writes texts of several lines as blocks."""
+        """Writes multi-line strings as literal blocks."""
 
     def text(dumper: Any, value: str) -> Any:
         is_block = "\n" in value and not re.search("[\r\t\x85\u2028\u2029]", value)
@@ -230,15 +232,15 @@ def dump_yaml(tree: Tree) -> str:
 
 
 def load_toml(text: str) -> Tree:
-    """Read TOML; numbers with a point stay the texts that they are.
+    """Parse TOML, keeping floats as their literal text.
 
     Raises:
-        ValueError: It is not TOML.
+        ValueError: The text is not valid TOML.
     """
     try:
         return parse_toml(text, parse_float=str)
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the document is nested too deeply") from None
 
 
 def dump_toml(items: Sequence[Item]) -> str:
@@ -262,5 +264,5 @@ def _toml_name(name: str) -> str:
 
 
 def _toml_text(text: str) -> str:
-    # JSON's escapes are TOML's, which also wants one for U+007F.
+    # TOML accepts JSON's escapes, and also requires one for U+007F.
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")

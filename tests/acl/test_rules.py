@@ -54,7 +54,7 @@ def test_hcl_and_json_are_equivalent(text):
         ('key = "read"', 'it is written key "name" { … }'),
         ("acl = 1", '"1" is not deny, read or write'),
         ('{"key": ', "Failed to parse ACL rules: Expecting value"),
-        ('key "a" { policy = ', "a value was expected"),
+        ('key "a" { policy = ', "expected a value"),
         (r'key "\Uffffffff" {}', "is not a Unicode character"),
         ("acl { a = 1 }", "the value is not deny"),
         ("[" * 5000, "Failed to parse ACL rules"),

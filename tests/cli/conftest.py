@@ -1,4 +1,4 @@
-"""Real nodes for the command line's tests: processes of their own, on free ports."""
+"""Real nodes for the CLI tests, as separate processes on free ports."""
 
 from __future__ import annotations
 
@@ -25,15 +25,17 @@ from tests.launcher import Launched, end_with_parent, launch
 START_S = 40.0
 Run = Callable[..., Result]
 
-# Typer's runner would build all commands anew for each call, which takes longer than most of them.
+# Typer's runner rebuilds all commands for each call, which takes longer than most commands do.
 typer.testing._get_command = functools.cache(typer.testing._get_command)
 
 
 class Node:
-    """One ``kvnode agent`` whose log lines are read as they come."""
+    """A ``kvnode agent`` process with access to its log."""
 
     def __init__(self, *flags: str, cwd: Path, python: tuple[str, ...] | None = None) -> None:
-        """``python`` are options of an interpreter of its own; without them the launcher forks the node."""
+        """Start the node in a new interpreter with the options ``python``, or else fork it from the
+        launcher.
+        """
         # Settings of the machine that runs the tests must not reach the node.
         environ = {k: v for k, v in os.environ.items() if not k.startswith(("KVNODE_", "CONSUL_"))}
         self.log = cwd / "stderr.log"
@@ -55,12 +57,12 @@ class Node:
     def lines(self) -> list[dict[str, Any]]:
         found = []
         for line in self.log.read_text().splitlines():
-            with suppress(ValueError):  # one that is being written just now
+            with suppress(ValueError):  # a partially written line
                 found.append(json.loads(line))
         return found
 
     def event(self, name: str) -> dict[str, Any]:
-        """Wait for a log line; fail when the node ends without it."""
+        """Wait for a log event. Fail if the node exits without logging it."""
         deadline = time.monotonic() + START_S
         while True:
             ended = self.process.poll() is not None
@@ -78,25 +80,25 @@ class Node:
         return f"http://{self.event('node_started')['http_address']}"
 
     def ready(self) -> str:
-        """Wait until it may be asked; return its address."""
+        """Wait until the node is ready, and return its URL."""
         self.event("leader_known")
         deadline = time.monotonic() + START_S
         while time.monotonic() < deadline:
             with (
                 suppress(OSError),
-                urllib.request.urlopen(f"{self.url}/health/ready", timeout=5) as answer,
+                urllib.request.urlopen(f"{self.url}/health/ready", timeout=5) as response,
             ):
-                answer.read()
+                response.read()
                 return self.url
             time.sleep(0.02)
         raise AssertionError(f"not ready\n{self.log.read_text()[-3000:]}")
 
     def busy(self, address: str) -> None:
-        """Wait until a request besides our own is in progress."""
+        """Wait until a request other than this method's own is in progress."""
         deadline = time.monotonic() + START_S
         while time.monotonic() < deadline:
-            with urllib.request.urlopen(f"http://{address}/metrics", timeout=5) as answer:
-                for line in answer.read().decode().splitlines():
+            with urllib.request.urlopen(f"http://{address}/metrics", timeout=5) as response:
+                for line in response.read().decode().splitlines():
                     if (
                         line.startswith("kvnode_http_requests_in_progress ")
                         and float(line.split()[1]) >= 2
@@ -112,7 +114,7 @@ class Node:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Callable[..., Node]]:
-    """Start nodes with given flags; whatever is still there at the end is killed."""
+    """Start nodes with the given flags. Those still running after the test are killed."""
     nodes: list[Node] = []
 
     def start(*flags: str, python: tuple[str, ...] | None = None) -> Node:
@@ -144,7 +146,7 @@ def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def cluster_of_one(shared_node: str) -> str:
-    """Address of the running node that all tests share, without the keys of the test before."""
+    """The address of the shared node, after deleting all its keys."""
     everything = urllib.request.Request(f"{shared_node}/v1/kv/?recurse", method="DELETE")
     urllib.request.urlopen(everything, timeout=START_S).close()
     return shared_node
@@ -152,7 +154,7 @@ def cluster_of_one(shared_node: str) -> str:
 
 @pytest.fixture
 def run(cluster_of_one: str) -> Run:
-    """Run a command against that node."""
+    """Run a command against the shared node."""
 
     def run(*words: str, stdin: bytes | str = b"") -> Result:
         env = {"KVNODE_HTTP_ADDR": cluster_of_one}

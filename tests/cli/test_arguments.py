@@ -1,4 +1,4 @@
-"""Words of command lines: what is an option, what is a value, and what is neither."""
+"""Separating the options of a command line from its arguments."""
 
 from __future__ import annotations
 
@@ -42,40 +42,40 @@ def test_another_programs_command_line_is_left_alone() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "message"),
     [
-        ("--stail", "no such option: --stail, perhaps --stale; an argument that begins with a dash"),
-        ("-----BEGIN", "^no such option; an argument that begins with a dash goes behind --$"),
-        ("--after", "--after needs a value; an argument that begins with a dash goes behind --"),
-        ("--stale=7", "--stale is on or off"),
+        ("--stail", "no such option: --stail, perhaps --stale; put -- before an argument"),
+        ("-----BEGIN", "^no such option; put -- before an argument that begins with a dash$"),
+        ("--after", "--after requires a value; put -- before an argument that begins with a dash"),
+        ("--stale=7", "--stale is a boolean flag"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_sorted_is_said(words: str, told: str) -> None:
-    with pytest.raises(WrongArguments, match=told):
+def test_invalid_options_are_explained(words: str, message: str) -> None:
+    with pytest.raises(WrongArguments, match=message):
         sort(words.split(), KNOWN, mixed=True)
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "message"),
     [
-        ("get --prefix app/", "there is no kvnode get; use kvnode kv get"),
+        ("get --prefix app/", "unknown command: kvnode get; use kvnode kv get"),
         ("kv get --prefix app/", "no such option: --prefix, perhaps --recurse"),
         ("kv get -keys app/", "no such option: -keys, perhaps kvnode kv list"),
-        ("kv ls", "there is no kvnode kv ls; use kvnode kv list"),
-        ("kv get app/db # as zsh hands it on", "setopt interactive_comments"),
+        ("kv ls", "unknown command: kvnode kv ls; use kvnode kv list"),
+        ("kv get app/db # as zsh passes it", "setopt interactive_comments"),
         ("acl token list", "use consul acl token"),
         ("user add root", "use kvnode acl apply"),
         ("keygen", "use kvnode tls secret"),
-        ("session list", "use kvnode lock, or the routes /v1/session/"),
-        ("--endpoints=h:1 kv get a", "options go behind the command"),
+        ("session list", "use kvnode lock, or the HTTP API under /v1/session/"),
+        ("--endpoints=h:1 kv get a", "options go after the command"),
         ("dev --nodse 3", "perhaps --nodes"),
         ("kv lisst", "Did you mean 'list'"),
     ],
 )
-def test_habits_from_consul_and_etcd_are_led_on(words: str, told: str) -> None:
+def test_consul_and_etcd_commands_get_a_suggestion(words: str, message: str) -> None:
     done = CliRunner().invoke(app, words.split())
     assert done.exit_code == 2
-    assert told in done.output
+    assert message in done.output
 
 
 KEY = "-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----"
@@ -85,7 +85,7 @@ KEY = "-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----"
 @pytest.mark.parametrize(
     "value", [KEY, "-5", "-Xmx512m", "--verbose", "--log-level=debug", "--timeout 30", "-n 5", "a=b"]
 )  # fmt: skip
-def test_a_value_that_is_no_option_is_stored(run: Run, value: str) -> None:
+def test_value_that_is_not_a_known_option_is_stored(run: Run, value: str) -> None:
     assert run("kv", "put", "words/v", value).exit_code == 0
     assert run("kv", "get", "words/v").stdout == value
     assert run("kv", "put", "words/v", value, "--flags", "7", "--timeout=30").exit_code == 0
@@ -97,12 +97,12 @@ def test_a_value_that_is_no_option_is_stored(run: Run, value: str) -> None:
 @pytest.mark.parametrize(
     "value", ["--timeout=30", "--ttl=60", "-o=x", "-osecret", "--cas=0 secret", "--help"]
 )
-def test_a_value_that_may_be_an_option_is_asked_about(run: Run, value: str) -> None:
-    """An empty value was stored instead."""
-    refused = run("kv", "put", "words/o", value)
-    assert refused.exit_code == 2
-    assert "goes behind --" in refused.stderr
-    assert "secret" not in refused.stderr
+def test_value_that_looks_like_an_option_is_a_usage_error(run: Run, value: str) -> None:
+    """Otherwise an empty value would be stored silently."""
+    rejected = run("kv", "put", "words/o", value)
+    assert rejected.exit_code == 2
+    assert "Put -- before a value" in rejected.stderr
+    assert "secret" not in rejected.stderr
     assert run("kv", "put", "words/o", "--", value).exit_code == 0
     assert run("kv", "get", "words/o").stdout == value
 
@@ -114,29 +114,29 @@ def test_a_value_that_may_be_an_option_is_asked_about(run: Run, value: str) -> N
         ["-flags=3", "k", "v"], ["k", "v", "-flags", "3"], ["k", "--flags", "3"], ["k", "--flags=3", ""],
     ],
 )  # fmt: skip
-def test_orders_that_scripts_use(run: Run, words: list[str]) -> None:
+def test_options_may_appear_in_any_position(run: Run, words: list[str]) -> None:
     words = [f"words/{word}" if word == "k" else word for word in words]
     assert run("kv", "put", *words).exit_code == 0
     assert run("kv", "get", "words/k").stdout == ("v" if "v" in words else "")
     assert '"flags": 3' in run("kv", "get", "-o", "json", "words/k").stdout
 
 
-def test_an_empty_value_needs_no_word(run: Run) -> None:
+def test_empty_value_may_be_omitted(run: Run) -> None:
     run("kv", "delete", "words/lock")
     assert run("kv", "put", "words/lock", "--cas=0").exit_code == 0
     assert run("kv", "put", "words/lock", "--cas=0").exit_code == 1
     assert run("kv", "put", "words/n", "--add=2").stdout == "2\n"
 
 
-def test_too_many_words_are_counted_and_not_repeated(run: Run) -> None:
-    refused = run("kv", "put", "words/k", "my", "secret", "words")
-    assert refused.exit_code == 2
-    assert "2 too many" in refused.stderr
-    assert "secret" not in refused.stderr
+def test_surplus_arguments_are_counted_but_not_quoted(run: Run) -> None:
+    rejected = run("kv", "put", "words/k", "my", "secret", "words")
+    assert rejected.exit_code == 2
+    assert "too many arguments (got 4, expected at most 2)" in rejected.stderr
+    assert "secret" not in rejected.stderr
 
 
-def test_a_page_ends_behind_the_key_that_was_given(run: Run) -> None:
-    """A script that asks for page after page ended never."""
+def test_after_accepts_a_key_that_begins_with_a_dash(run: Run) -> None:
+    """Otherwise a script that paginates would loop forever."""
     for key in ("-abc", "-abd"):
         assert run("kv", "put", "--", key, "x").exit_code == 0
     first = run("kv", "list", "--limit", "1", "-abc")

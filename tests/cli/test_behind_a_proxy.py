@@ -1,4 +1,4 @@
-"""Every command through a proxy that has the API below a path, and past it."""
+"""The commands behind a proxy that serves the API under a path prefix."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def proxy(cluster_of_one: str) -> Iterator[str]:
 
 
 def run(address: str, *words: str) -> Result:
-    """The address comes from an environment file with line ends of Windows."""
+    """Run a command with the address as an environment file with Windows line endings would set it."""
     return CliRunner().invoke(app, words, env={"KVNODE_HTTP_ADDR": f" {address}\r\n"})
 
 
@@ -59,12 +59,13 @@ def test_the_path_is_kept(proxy: str, tmp_path: Path) -> None:
     ],
 )
 def test_the_proxys_404_is_not_an_empty_store(proxy: str, words: tuple[str, ...]) -> None:
-    """An export was an empty backup, and exec started the program without its variables."""
+    """Otherwise an export would be an empty backup, and exec would start a program without its
+    variables.
+    """
     done = run(f"{proxy}/elsewhere", *words)
     assert done.exit_code == 2
     assert done.stdout == ""
     assert f"{proxy}/elsewhere/v1/" in done.stderr
     assert (
-        "no kvnode or Consul that knows this route answers there (HTTP 404 Not Found)"
-        in done.stderr
+        "is not kvnode or Consul, or does not have this route (HTTP 404 Not Found)" in done.stderr
     )

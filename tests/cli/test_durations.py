@@ -1,4 +1,4 @@
-"""Durations as people write them, in every option that takes one."""
+"""Duration parsing, and its use in every option that takes a duration."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ def test_durations(text: str, meant: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "soon", "1:30", "1,5", "5 parsecs", "nan", "1m30", "--"])
-def test_what_is_none_is_refused(text: str) -> None:
+def test_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="invalid duration: write 30s"):
         seconds(text)
 
 
-def test_bounds_are_named() -> None:
-    with pytest.raises(typer.BadParameter, match="100 s is not from 0 s to 60 s"):
+def test_range_error_names_the_limits() -> None:
+    with pytest.raises(typer.BadParameter, match="100 s is not between 0 s and 60 s"):
         duration(0, 60)("100s")
-    with pytest.raises(typer.BadParameter, match="inf s is not from 0 s to 315360000 s"):
+    with pytest.raises(typer.BadParameter, match="inf s is not between 0 s and 315360000 s"):
         duration()("inf")
 
 
@@ -44,8 +44,8 @@ def _options(command: Any) -> Iterator[Any]:
     yield from (param for param in command.params if param.param_type_name == "option")
 
 
-def test_no_option_takes_seconds_only() -> None:
-    """A bare number of seconds is a float; nothing else here is, but the rate of a load."""
+def test_every_time_option_accepts_units() -> None:
+    """The only float option that is not a duration is the benchmark's rate."""
     options = list(_options(get_command(app)))
     assert len([option for option in options if option.metavar == "DURATION"]) > 20
     numbers = {o.opts[0] for o in options if isinstance(o.default, float) and o.metavar is None}

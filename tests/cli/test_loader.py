@@ -1,4 +1,4 @@
-"""Commands that scripts and probes call all the time load little: counted, never timed."""
+"""Frequently used commands import few modules. The tests count modules instead of measuring time."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ QUICK = {
     "kvnode", "kvnode.cli", "kvnode.cli.formatting", "kvnode.cli.main", "kvnode.cli.fast_start.commands",
     "kvnode.cli.fast_start", "kvnode.cli.fast_start.request", "kvnode.cli.streams", "kvnode.errors",
 }  # fmt: skip
-"""All that the quickest commands load besides the standard library."""
+"""All modules outside the standard library that the fast-start commands import."""
 PARSING = {"kvnode.client", "kvnode.client.results"}
-"""What those load, too, that read more than a value."""
+"""The additional modules of commands that parse lists."""
 SLOW_STANDARD = {"asyncio", "dataclasses", "inspect", "logging", "pathlib", "subprocess"}
 
 RUN = """
@@ -37,7 +37,7 @@ main(sys.argv[1:])
     "words",
     ["kv put loading/q 1", "kv get --stale loading/q", "kv list loading/q", "kv delete loading/q"],
 )
-def test_the_quickest_commands_load_little_more_than_an_http_client(
+def test_fast_start_commands_import_little_more_than_an_http_client(
     cluster_of_one: str, words: str
 ) -> None:
     if "get" in words:
@@ -48,31 +48,33 @@ def test_the_quickest_commands_load_little_more_than_an_http_client(
 
 
 @pytest.mark.parametrize("words", ["members", "kv list -o json loading/"])
-def test_those_that_parse_lists_load_little_more(cluster_of_one: str, words: str) -> None:
+def test_commands_that_parse_lists_add_only_the_result_types(
+    cluster_of_one: str, words: str
+) -> None:
     loaded = run(cluster_of_one, words)
     assert others(loaded) == QUICK | PARSING
     assert "asyncio" not in loaded
 
 
 def others(loaded: set[str]) -> set[str]:
-    """Those that are not of the standard library."""
+    """Return the modules that are not in the standard library."""
     return {name for name in loaded if name.split(".")[0] not in sys.stdlib_module_names}
 
 
 @pytest.mark.parametrize("words", ["lock loading/lock true", "kv get --detailed loading/a"])
-def test_no_command_loads_what_a_node_or_a_long_lived_client_needs(
+def test_client_commands_do_not_import_the_server_or_aiohttp(
     cluster_of_one: str, words: str
 ) -> None:
     if "get" in words:
         run(cluster_of_one, "kv put loading/a 1")
     loaded = run(cluster_of_one, words)
-    assert "kvnode.client.plain" in loaded, "the list is that of a command"
+    assert "kvnode.client.plain" in loaded, "the command did not send a request"
     assert loaded & HEAVY == set()
     assert ("typer" in loaded) == ("lock" not in words)
 
 
 def run(address: str, words: str) -> set[str]:
-    """Run a command that must succeed; return the modules that it had loaded at its end."""
+    """Run a command that must succeed, and return the modules that it imported."""
     done = subprocess.run(
         [sys.executable, "-c", RUN, *words.split()],
         env=os.environ | {"KVNODE_HTTP_ADDR": address}, capture_output=True, text=True, check=False,

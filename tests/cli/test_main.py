@@ -1,4 +1,4 @@
-"""The entry point: words, versions and exit codes."""
+"""The entry point: version, help and exit codes."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from kvnode.cli.main import main, version_text
 from kvnode.config import SETTINGS, SettingError
 
 
-def test_the_first_line_of_version_is_ours() -> None:
+def test_version_begins_with_kvnodes_version() -> None:
     assert version_text("kvnode", ()).splitlines()[0] == f"kvnode v{__version__}"
 
 
 def test_called_as_consul_the_first_line_is_consuls() -> None:
-    """Suites that start a server themselves compare this line."""
+    """Test suites that start a Consul server parse this line."""
     assert version_text("consul", ()).splitlines()[0] == "Consul v1.22.0"
 
 
@@ -38,7 +38,7 @@ def test_version_as_json() -> None:
 
 
 @pytest.mark.parametrize("words", [["version"], ["--version"]])
-def test_a_link_called_consul_answers_as_consul(words: list[str], tmp_path: Path) -> None:
+def test_program_named_consul_prints_consuls_version(words: list[str], tmp_path: Path) -> None:
     link = tmp_path / "consul"
     link.write_text(f"#!{sys.executable}\nfrom kvnode.cli.main import main\nmain()\n")
     link.chmod(0o755)
@@ -59,21 +59,20 @@ def test_the_help_names_every_command() -> None:
      ["operator", "raft", "transfer-leader"]],
 )  # fmt: skip
 def test_every_help_has_an_example(words: list[str]) -> None:
-    """Help must be enough to work by."""
     assert "Example" in CliRunner().invoke(app, [*words, "--help"]).output
 
 
 WITHOUT_JSON: Final = {
     "agent": "runs a node",
-    "completion": "prints a program for a shell",
+    "completion": "prints a shell script",
     "exec": "another program prints",
-    "kv export": "prints the form that --format names",
+    "kv export": "prints the format that --format names",
     "lock": "another program prints",
-    "render": "prints what a template says",
+    "render": "prints the rendered template",
 }
 
 
-def test_every_command_can_answer_in_json() -> None:
+def test_every_command_supports_json_output() -> None:
     def walk(command: Any, name: str) -> Iterator[tuple[str, set[str]]]:
         inner = getattr(command, "commands", {})
         if not inner:
@@ -104,8 +103,8 @@ def test_a_bad_setting_is_exit_code_2_and_names_the_flag(
     assert capsys.readouterr().err.startswith("kvnode agent: -http-port: 'many'")
 
 
-def test_signals_wait_from_the_first_moment_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Importing what a node needs takes half a second."""
+def test_signals_are_blocked_while_the_agent_loads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Importing the server takes half a second."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     blocked: set[int] = set()
 
@@ -119,17 +118,17 @@ def test_signals_wait_from_the_first_moment_on(monkeypatch: pytest.MonkeyPatch) 
     assert signal.pthread_sigmask(signal.SIG_BLOCK, ()) == before
 
 
-def test_the_module_runs_as_the_command_does() -> None:
+def test_python_m_kvnode_runs_the_cli() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "kvnode", "version"], capture_output=True, text=True, check=True
     )
     assert done.stdout.startswith("kvnode v")
 
 
-def test_what_follows_the_dashes_reaches_every_node(
+def test_flags_after_double_dash_reach_every_node(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """``kvnode dev -- --log-level debug``: the parser took the flag for one of its own."""
+    """Typer must not parse the flags in ``kvnode dev -- --log-level debug``."""
     plans: list[Plan] = []
 
     def foreground(plan: Plan, *, to_files: bool) -> int:
@@ -147,4 +146,4 @@ def test_what_follows_the_dashes_reaches_every_node(
     assert made == ["ca.crt", "ca.key", "peer-secret", "tls.crt", "tls.key"]
     before = (tmp_path / "tls" / "ca.crt").read_bytes()
     make_certificates(plans[0])
-    assert (tmp_path / "tls" / "ca.crt").read_bytes() == before, "the next start finds them"
+    assert (tmp_path / "tls" / "ca.crt").read_bytes() == before, "a restart reuses them"

@@ -1,4 +1,4 @@
-"""``kvnode snapshot`` with an S3 server of rclone's on loopback, which checks every signature."""
+"""``kvnode snapshot`` against rclone's S3 server on loopback, which verifies every signature."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def run(
 ) -> Run:
     (tmp_path / "ca.crt").write_bytes(
         authority.make_ca().cert
-    )  # the library wants one, also for HTTP
+    )  # the library requires a CA even for HTTP
     for name, value in {
         "AWS_ENDPOINT_URL": storage[0],
         "AWS_REGION": "us-east-1",
@@ -75,7 +75,7 @@ def run(
 
 
 def test_the_newest_archive_of_a_folder_is_restored(run: Run, storage: tuple[str, Path]) -> None:
-    """Old ones are deleted, beyond those to keep; whatever else is in the folder stays."""
+    """Archives beyond ``--keep`` are deleted, and other objects are not touched."""
     folder = storage[1] / "night"
     folder.mkdir()
     (folder / "kvnode-20200101T000000Z.snap").write_text("old")
@@ -94,7 +94,7 @@ def test_the_newest_archive_of_a_folder_is_restored(run: Run, storage: tuple[str
 
 
 def test_the_archive_just_saved_is_never_deleted(run: Run, storage: tuple[str, Path]) -> None:
-    """Also where a wrong clock has given another one a later name."""
+    """This holds even if a wrong clock gave another archive a later name."""
     folder = storage[1] / "clock"
     folder.mkdir()
     (folder / "kvnode-29990101T000000Z.snap").write_text("from the future")
@@ -103,16 +103,18 @@ def test_the_archive_just_saved_is_never_deleted(run: Run, storage: tuple[str, P
     assert not left.name.startswith("kvnode-2999")
 
 
-def test_one_archive_has_the_name_that_it_is_given(run: Run, storage: tuple[str, Path]) -> None:
+def test_archive_is_saved_under_an_explicit_name(run: Run, storage: tuple[str, Path]) -> None:
     done = run("save", "s3://backups/one.snap")
     assert done.exit_code == 0, done.output
     assert (storage[1] / "one.snap").stat().st_size > 100
     assert run("inspect", "s3://backups/one.snap").exit_code == 0
 
 
-def test_refusals_say_why_and_show_no_secret(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_give_the_reason_without_the_secret(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert "not found" in run("inspect", "s3://backups/none.snap").stderr
-    assert "there is no archive" in run("restore", "s3://backups/empty/").stderr
+    assert "no archive found" in run("restore", "s3://backups/empty/").stderr
     assert run("save", "s3://backups").exit_code == 2
     assert run("save", "--keep", "2", "s3://backups/one.snap").exit_code == 2
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
@@ -140,12 +142,12 @@ def test_archives_are_deleted_by_their_age(run: Run, storage: tuple[str, Path]) 
     assert run("save", "--keep-days", "2", "s3://backups/days.snap").exit_code == 2
 
 
-def test_the_newest_archive_is_restored_for_a_trial(run: Run) -> None:
+def test_newest_archive_passes_a_trial_restore(run: Run) -> None:
     CliRunner().invoke(app, ["kv", "put", "--flags", "7", "s3/trial", "x" * 1000])
     assert run("save", "s3://backups/trial/").exit_code == 0
     done = run("verify", "--restore", "s3://backups/trial/")
     assert done.exit_code == 0, done.output
-    assert "keys are the same" in done.stderr
+    assert "keys match" in done.stderr
 
 
 @pytest.fixture
@@ -247,12 +249,12 @@ def test_private_ca_is_named_in_the_error_and_can_be_trusted(
 
 
 @pytest.mark.slow
-def test_the_jobs_of_the_chart(
+def test_backup_and_restore_jobs_of_the_chart(
     run: Run, private_ca: bytes, start: Callable[..., Node], tmp_path: Path
 ) -> None:
-    """Backup, with a restore for a trial; then a new cluster begins with the newest one, once.
+    """The backup Job verifies its archive, and the restore Job restores the newest one exactly once.
 
-    The answer to that restore is lost, and a key was changed before the Job looks again.
+    The response to the restore is lost, and a key is written before the Job retries.
     """
     CliRunner().invoke(app, ["kv", "put", "s3/jobs", "kept"])
     url = "s3://backups/jobs/"
@@ -270,7 +272,7 @@ def test_the_jobs_of_the_chart(
         assert done.returncode == 0, done.stderr
         return done.stdout + done.stderr
 
-    assert "keys are the same" in job("backup.sh")
+    assert "keys match" in job("backup.sh")
     environment["KVNODE_HTTP_ADDR"] = start("-dev", "--http-port=0", "--peer-port=0").ready()
     forgetful = tmp_path / "kvnode"
     forgetful.write_text(
@@ -283,5 +285,5 @@ def test_the_jobs_of_the_chart(
     assert said.count("Restored snapshot") == 1
     assert "restored already, from jobs" in said
     for key, value in (("s3/jobs", "kept"), ("s3/later", "1")):
-        asked = ["kv", "get", "--http-addr", environment["KVNODE_HTTP_ADDR"], key]
-        assert CliRunner().invoke(app, asked).stdout.strip() == value
+        get = ["kv", "get", "--http-addr", environment["KVNODE_HTTP_ADDR"], key]
+        assert CliRunner().invoke(app, get).stdout.strip() == value

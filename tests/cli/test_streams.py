@@ -1,4 +1,4 @@
-"""Commands in shells: pipes, closed and full outputs, names of any bytes. Never a traceback."""
+"""Commands never print a traceback with pipes, closed or full streams, or names that are not UTF-8."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def shell(line: str, address: str, cwd: Path, **environ: str) -> subprocess.Comp
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("line", "code", "told"),
+    ("line", "code", "message"),
     [
         ("kvnode kv put k - <&-", 2, "standard input is closed"),
         ("kvnode kv get nothing-there >&- 2>&-", 1, ""),
@@ -43,15 +43,17 @@ def shell(line: str, address: str, cwd: Path, **environ: str) -> subprocess.Comp
         ("kvnode agent --help | head -c 1", 0, ""),
     ],
 )  # fmt: skip
-def test_odd_streams(line: str, code: int, told: str, cluster_of_one: str, tmp_path: Path) -> None:
+def test_closed_full_and_broken_streams_are_handled(
+    line: str, code: int, message: str, cluster_of_one: str, tmp_path: Path
+) -> None:
     done = shell(line, cluster_of_one, tmp_path)
     assert done.returncode == code, done.stderr
-    assert told in done.stderr.decode()
+    assert message in done.stderr.decode()
 
 
 @pytest.mark.slow
 def test_a_narrow_terminal_gets_whole_addresses_and_ids(cluster_of_one: str) -> None:
-    """They were cut, and could not be copied into the next command."""
+    """Truncated values could not be copied into the next command."""
     ours, theirs = os.openpty()
     command = [sys.executable, "-m", "kvnode", "members"]
     environ = {**os.environ, "KVNODE_HTTP_ADDR": cluster_of_one, "COLUMNS": "40"}
@@ -89,7 +91,7 @@ def test_keys_and_values_of_any_bytes(locale: str, cluster_of_one: str, tmp_path
 
 
 @pytest.mark.slow
-def test_an_interrupt_ends_without_a_word(cluster_of_one: str) -> None:
+def test_interrupt_exits_with_130_without_a_traceback(cluster_of_one: str) -> None:
     environ = {**os.environ, "KVNODE_HTTP_ADDR": cluster_of_one}
     command = [sys.executable, "-m", "kvnode", "kv", "changes", "--initial"]
     shell_put = [sys.executable, "-m", "kvnode", "kv", "put", "streams/c", "1"]
@@ -98,11 +100,11 @@ def test_an_interrupt_ends_without_a_word(cluster_of_one: str) -> None:
         command, env=environ, stdout=subprocess.PIPE, stderr=subprocess.PIPE
     ) as running:
         assert running.stdout is not None
-        running.stdout.read(1)  # it runs
+        running.stdout.read(1)  # wait until it is running
         running.send_signal(signal.SIGINT)
-        _, said = running.communicate(timeout=30)
+        _, stderr_text = running.communicate(timeout=30)
     assert running.returncode == 130
-    assert b"Traceback" not in said
+    assert b"Traceback" not in stderr_text
 
 
 @pytest.mark.parametrize(
@@ -113,7 +115,7 @@ def test_an_interrupt_ends_without_a_word(cluster_of_one: str) -> None:
         (OSError(errno.EHOSTUNREACH, ""), "http://127.0.0.1:8500", False),
     ],
 )
-def test_who_has_started_nothing_is_told_how(
+def test_refused_default_address_suggests_kvnode_dev(
     error: OSError, address: str, is_hinted: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert report(not_connected(error, address)) == 1
@@ -124,19 +126,19 @@ def test_who_has_started_nothing_is_told_how(
     ("refusal", "hint"),
     [
         ("a client certificate is required", "--client-cert"),
-        ("the auth method pods lets nobody in here: ACL not found", "why is in the node's log"),
+        ("the auth method pods denied the login: ACL not found", "the node logs the reason"),
         ("Permission denied", "--token-file"),
     ],
 )
-def test_who_is_refused_is_told_what_to_show(
+def test_permission_error_has_the_matching_hint(
     refusal: str, hint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert report(PermissionDenied(refusal)) == 2
-    said = capsys.readouterr().err
-    hints = ("--client-cert", "--token-file", "why is in the node's log")
-    assert [each for each in hints if each in said] == [hint]
+    stderr_text = capsys.readouterr().err
+    hints = ("--client-cert", "--token-file", "the node logs the reason")
+    assert [each for each in hints if each in stderr_text] == [hint]
 
 
-def test_a_refusal_shows_the_port_that_nobody_has_written() -> None:
+def test_connection_error_shows_the_implied_port() -> None:
     error = not_connected(ConnectionRefusedError(errno.ECONNREFUSED, ""), "http://localhost")
     assert str(error).startswith("http://localhost:80: cannot connect")

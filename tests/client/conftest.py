@@ -1,4 +1,4 @@
-"""The real routes in this process."""
+"""Fixtures that serve the real HTTP routes in this process."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.http.fake_replica import FakeReplica
 
 
 async def serve() -> HttpServer:
-    """Start a node's HTTP port."""
+    """Start an HTTP server on a fake replica."""
     settings = HttpSettings(node_name="kvnode-0", session_ttl_min_s=0.1)
     server = HttpServer(HttpContext(replica=FakeReplica(), settings=settings))
     await server.start("127.0.0.1", 0)
@@ -31,7 +31,7 @@ async def kv() -> AsyncIterator[KvnodeClient]:
 
 @pytest.fixture(scope="session")
 def shared_server() -> Iterator[str]:
-    """A node's HTTP port, served by another thread."""
+    """The address of an HTTP server that runs in another thread."""
     servers: list[HttpServer] = []
 
     async def start() -> int:
@@ -49,7 +49,7 @@ def shared_server() -> Iterator[str]:
 
 @pytest.fixture
 def address(shared_server: str) -> str:
-    """That port, without the keys of the test before."""
+    """The address of the shared server, after deleting all its keys."""
     everything = Request(f"http://{shared_server}/v1/kv/?recurse", method="DELETE")
     urlopen(everything, timeout=5).close()
     return shared_server

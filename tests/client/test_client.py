@@ -1,4 +1,4 @@
-"""The client: typed results, and never a second write that was not certainly unexecuted."""
+"""``KvnodeClient``: parsing of results, failover, and which requests are retried."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def serving(handler: Handler) -> AsyncIterator[str]:
 
 
 def answering(*answers: web.Response) -> tuple[Handler, list[web.Request]]:
-    """Give each answer once, the last one for ever."""
+    """Return a handler that sends each response once and repeats the last, and the list of its requests."""
     seen: list[web.Request] = []
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -58,7 +58,9 @@ def answering(*answers: web.Response) -> tuple[Handler, list[web.Request]]:
 
 @asynccontextmanager
 async def hanging_up(after_first: bytes | None = None) -> AsyncIterator[tuple[str, list[bytes]]]:
-    """Serve connections that break once a request was read; the first may be answered."""
+    """Serve connections that break after reading a request. The first request gets ``after_first``, if
+    set.
+    """
     heads: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -79,19 +81,19 @@ async def hanging_up(after_first: bytes | None = None) -> AsyncIterator[tuple[st
 
 
 def refused_address() -> str:
-    """An address where nobody listens."""
+    """Return an address that refuses connections."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 def client(*addresses: str, timeout_s: float = 5.0) -> KvnodeClient:
-    """A client that never sends twice what may have been executed; ``test_idempotent`` has the other."""
+    """Return a client without idempotency keys, which ``test_idempotent`` covers."""
     return KvnodeClient(addresses, timeout_s=timeout_s, idempotent=False)
 
 
 async def test_get_returns_the_pair_as_it_is_stored() -> None:
-    """Flags use the full 64 bits; keys hold spaces and any letter."""
+    """Flags use all 64 bits, and keys may contain spaces and non-ASCII letters."""
     handler, seen = answering(web.Response(text=PAIR, headers={"X-Consul-Index": "9"}))
     async with serving(handler) as url, client(url) as kv:
         pair = await kv.get("a b/ç")
@@ -102,12 +104,12 @@ async def test_get_returns_the_pair_as_it_is_stored() -> None:
     assert seen[0].raw_path == "/v1/kv/a%20b/%C3%A7"
 
 
-async def test_a_token_is_shown_as_it_was_read_from_a_file() -> None:
+async def test_token_is_trimmed_and_validated() -> None:
     handler, seen = answering(web.Response(text=PAIR))
     async with serving(handler) as url, KvnodeClient(url, token="s3cret\n") as kv:
         await kv.get("x")
     assert seen[0].headers["X-Consul-Token"] == "s3cret"
-    with pytest.raises(BadRequest, match="the token has a control character"):
+    with pytest.raises(BadRequest, match="the token contains a control character"):
         KvnodeClient(token="s3\ncret")
 
 
@@ -136,15 +138,15 @@ async def test_a_missing_key_is_none_and_keeps_its_index() -> None:
     assert seen[2].query_string == "keys=&separator=/"
 
 
-async def test_a_key_that_looks_encoded_stays_what_it_is() -> None:
-    """The key text %2F is not a slash, and a question mark begins no query."""
+async def test_special_characters_in_a_key_are_escaped() -> None:
+    """In a key, %2F is not a slash and a question mark does not start a query."""
     handler, seen = answering(web.Response(text="true"))
     async with serving(handler) as url, client(url) as kv:
         assert await kv.put("a%2Fb?c#d", "v", flags=7, cas=0)
     assert seen[0].raw_path == "/v1/kv/a%252Fb%3Fc%23d?flags=7&cas=0"
 
 
-async def test_false_is_an_answer_not_an_error() -> None:
+async def test_failed_cas_returns_false() -> None:
     handler, _ = answering(web.Response(text="false"))
     async with serving(handler) as url, client(url) as kv:
         assert await kv.put("k", b"v", cas=1) is False
@@ -153,7 +155,7 @@ async def test_false_is_an_answer_not_an_error() -> None:
 
 @pytest.mark.parametrize("value", [{"a": 1}, [("a", "1")], 5])
 async def test_a_value_is_bytes_or_text(value: Any) -> None:
-    """A dictionary would be sent as a form: a=1."""
+    """Aiohttp would send a dictionary as the form a=1."""
     handler, seen = answering(web.Response(text="true"))
     async with serving(handler) as url, client(url) as kv:
         with pytest.raises(TypeError, match="bytes or str"):
@@ -163,8 +165,8 @@ async def test_a_value_is_bytes_or_text(value: Any) -> None:
     assert seen == []
 
 
-async def test_impossible_keys_are_refused_here() -> None:
-    """A leading slash would be cleaned away by the server: another key."""
+async def test_empty_key_and_leading_slash_are_rejected_locally() -> None:
+    """The server would strip a leading slash and use a different key."""
     async with client(refused_address()) as kv:
         with pytest.raises(BadRequest):
             await kv.put("", b"")
@@ -180,10 +182,10 @@ async def test_impossible_keys_are_refused_here() -> None:
         (web.Response(status=503, text="overloaded, who knows"), Overloaded, "unknown"),
     ],
 )  # fmt: skip
-async def test_a_write_of_unknown_outcome_is_not_sent_again(
+async def test_write_with_unknown_outcome_is_not_retried(
     answer: web.Response, kind: type[NotNow], took_effect: str
 ) -> None:
-    """RC-58: a second compare-and-set would report the first one's success as a failure."""
+    """RC-58: a repeated compare-and-set would report the first one's success as a failure."""
     handler, seen = answering(answer)
     async with serving(handler) as url, client(url) as kv:
         with pytest.raises(kind) as caught:
@@ -192,7 +194,7 @@ async def test_a_write_of_unknown_outcome_is_not_sent_again(
     assert len(seen) == 1
 
 
-async def test_a_write_is_sent_again_when_it_certainly_did_nothing() -> None:
+async def test_write_that_certainly_had_no_effect_is_retried() -> None:
     handler, seen = answering(
         web.Response(status=500, text="No cluster leader"),
         web.Response(status=429, text="slow down"),
@@ -206,8 +208,8 @@ async def test_a_write_is_sent_again_when_it_certainly_did_nothing() -> None:
     assert len(seen) == 4
 
 
-async def test_a_write_on_a_kept_connection_that_breaks_is_not_sent_again() -> None:
-    """The library repeats PUT and DELETE by itself on a connection that it reused; it must not here."""
+async def test_write_on_a_broken_reused_connection_is_not_retried() -> None:
+    """By default aiohttp repeats PUT and DELETE if a reused connection breaks."""
     reply = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ntrue"
     async with hanging_up(after_first=reply) as (url, heads), client(url) as kv:
         assert await kv.delete("k")
@@ -217,7 +219,7 @@ async def test_a_write_on_a_kept_connection_that_breaks_is_not_sent_again() -> N
     assert len(heads) == 2
 
 
-async def test_a_read_is_sent_again_whatever_happened() -> None:
+async def test_read_is_retried_after_any_failure() -> None:
     handler, seen = answering(
         web.Response(status=500, text="leadership lost while committing log"),
         web.Response(text=PAIR),
@@ -227,7 +229,7 @@ async def test_a_read_is_sent_again_whatever_happened() -> None:
     assert len(seen) == 2
 
 
-async def test_the_next_address_is_asked_when_one_is_down() -> None:
+async def test_client_fails_over_to_the_next_address() -> None:
     handler, seen = answering(web.Response(text="true"))
     async with serving(handler) as url, client(refused_address(), url) as kv:
         assert await kv.put("k", b"v"), "never connected: certainly not executed"
@@ -235,22 +237,22 @@ async def test_the_next_address_is_asked_when_one_is_down() -> None:
     assert len(seen) == 2
 
 
-async def test_tries_end_with_the_deadline() -> None:
+async def test_retries_stop_at_the_deadline() -> None:
     async with client(refused_address(), timeout_s=0.3) as kv:
         with pytest.raises(PeerUnreachable) as caught:
             await kv.put("k", b"v")
     assert caught.value.took_effect == "no"
 
 
-async def test_an_impatient_client_asks_each_address_once() -> None:
-    """A person at a terminal wants to hear at once that nobody listens."""
+async def test_impatient_client_tries_each_address_once() -> None:
+    """An interactive user should see a refused connection immediately."""
     addresses = (refused_address(), refused_address())
     async with KvnodeClient(addresses, timeout_s=3600, patient=False) as kv:
         with pytest.raises(PeerUnreachable, match="Connection refused"):
             await kv.get("k")
 
 
-async def test_silence_ends_with_the_deadline_and_is_unknown() -> None:
+async def test_write_that_times_out_has_an_unknown_outcome() -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         await asyncio.sleep(30)
         raise AssertionError
@@ -261,7 +263,7 @@ async def test_silence_ends_with_the_deadline_and_is_unknown() -> None:
     assert caught.value.took_effect == "unknown"
 
 
-async def test_the_callers_faults_are_not_sent_again() -> None:
+async def test_client_errors_are_not_retried() -> None:
     handler, seen = answering(
         web.Response(status=413, text="Request body too large, max size: 524288 bytes"),
         web.Response(status=400, text="Missing key name"),
@@ -278,7 +280,7 @@ async def test_the_callers_faults_are_not_sent_again() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "null", "{}", "[1]", '[{"Key":"a"}]', "<html>", "maybe"])
-async def test_nonsense_is_called_nonsense(text: str) -> None:
+async def test_malformed_response_is_a_protocol_error(text: str) -> None:
     handler, _ = answering(web.Response(text=text))
     async with serving(handler) as url, client(url) as kv:
         for call in (kv.get("k"), kv.put("k", b""), kv.members(), kv.raft_peers(), kv.leader()):
@@ -287,7 +289,7 @@ async def test_nonsense_is_called_nonsense(text: str) -> None:
 
 
 async def test_members_are_sorted_and_show_the_peer_port() -> None:
-    """Consul's Port is the gossip port; the one that servers talk to is a tag."""
+    """In Consul, Port is the gossip port and the server port is a tag."""
     text = (
         '[{"Name":"n2","Addr":"10.0.0.6","Port":8301,"Tags":{"port":"8300","id":"i2","dc":"dc1",'
         '"build":"1.22.0:"},"Status":4},{"Name":"n1","Addr":"10.0.0.5","Port":8301,"Tags":null,"Status":1}]'
@@ -320,8 +322,10 @@ async def test_the_raft_group_is_read_and_changed() -> None:
 
 
 @pytest.mark.parametrize("writing", [False, True])
-async def test_silence_does_not_hide_that_there_was_no_leader(writing: bool) -> None:
-    """A node holds each try for seven seconds, so the last one has no answer when the time is over."""
+async def test_timeout_mentions_an_earlier_missing_leader(writing: bool) -> None:
+    """A node without a leader holds each attempt for seven seconds, so the last attempt usually times
+    out.
+    """
     refused, _ = answering(web.Response(status=503, text="No cluster leader"))
     requests = 0
 
@@ -339,14 +343,17 @@ async def test_silence_does_not_hide_that_there_was_no_leader(writing: bool) -> 
     assert caught.value.took_effect == ("unknown" if writing else "no")
 
 
-async def test_no_leader_is_an_empty_address() -> None:
+async def test_leader_is_empty_without_a_leader() -> None:
     handler, _ = answering(web.Response(text='""'))
     async with serving(handler) as url, client(url) as kv:
         assert await kv.leader() == ""
 
 
-async def test_no_leader_ends_as_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("random.uniform", lambda _, high: high)  # no try just before the end
+async def test_persistent_lack_of_a_leader_raises_no_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # no attempt just before the deadline
+    monkeypatch.setattr("random.uniform", lambda _, high: high)
     handler, _ = answering(web.Response(status=500, text="No cluster leader"))
     async with serving(handler) as url, client(url, timeout_s=0.3) as kv:
         with pytest.raises(NoLeader) as caught:
@@ -355,10 +362,10 @@ async def test_no_leader_ends_as_no_leader(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.slow
-async def test_who_sleeps_past_the_end_asks_nobody_any_more(
+async def test_no_retry_after_sleeping_past_the_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With nothing left of its time, a request would have no limit at all."""
+    """A request with no time left would have no timeout at all."""
     really_sleep = asyncio.sleep
     monkeypatch.setattr("asyncio.sleep", lambda _: really_sleep(0.5))
     handler, seen = answering(web.Response(status=500, text="No cluster leader"))
@@ -369,19 +376,35 @@ async def test_who_sleeps_past_the_end_asks_nobody_any_more(
 
 
 @pytest.mark.parametrize("address", ["", "ftp://x", "http://", "http://h:port", "h:99999"])
-def test_an_address_that_is_none_is_refused(address: str) -> None:
+def test_invalid_address_is_rejected(address: str) -> None:
     with pytest.raises(BadRequest):
         KvnodeClient(address)
 
 
-@pytest.mark.parametrize("address", ["localhost:8500", "http://localhost:8500/", "https://h"])
-def test_addresses_come_with_and_without_a_scheme(address: str) -> None:
-    """CONSUL_HTTP_ADDR is written both ways."""
-    KvnodeClient(address)
+@pytest.mark.parametrize("spelling", ["{host}", "http://{host}", "http://{host}/"])
+async def test_address_works_with_and_without_a_scheme(spelling: str) -> None:
+    """Both spellings are common in CONSUL_HTTP_ADDR."""
+    handler, seen = answering(web.Response(text=PAIR))
+    async with serving(handler) as url:
+        host = url.removeprefix("http://").rstrip("/")
+        async with client(spelling.format(host=host)) as kv:
+            assert await kv.get("k") is not None
+    assert [request.raw_path for request in seen] == ["/v1/kv/k"]
 
 
-async def test_who_waits_holds_up_nobody_else() -> None:
-    """Blocking queries keep their connections for minutes; aiohttp by itself opens a hundred."""
+async def test_https_address_is_not_contacted_in_plain_http() -> None:
+    handler, seen = answering(web.Response(text=PAIR))
+    async with (
+        serving(handler) as url,
+        KvnodeClient(url.replace("http:", "https:"), patient=False) as kv,
+    ):
+        with pytest.raises(PeerUnreachable, match="TLS"):
+            await kv.get("k")
+    assert seen == []
+
+
+async def test_blocking_queries_do_not_exhaust_the_connection_pool() -> None:
+    """Blocking queries hold their connections for minutes, and aiohttp's default limit is 100."""
     held = asyncio.Event()
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -396,10 +419,10 @@ async def test_who_waits_holds_up_nobody_else() -> None:
         assert len(await asyncio.gather(*waiting)) == 150
 
 
-async def test_a_write_that_never_left_certainly_did_nothing(
+async def test_write_that_was_never_sent_certainly_had_no_effect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A name server that does not answer takes all the time there is."""
+    """An unresponsive DNS server uses up the whole timeout."""
 
     async def silent(*_: object, **_settings: object) -> list[object]:
         await asyncio.sleep(60)
@@ -435,9 +458,7 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("auth_method", ["", "method"], ids=["read", "login-and-feed"])
-def test_loading_the_http_client_does_not_hold_up_the_event_loop(
-    address: str, auth_method: str
-) -> None:
+def test_importing_aiohttp_does_not_block_the_event_loop(address: str, auth_method: str) -> None:
     command = [sys.executable, "-c", IMPORTER, address, auth_method]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"

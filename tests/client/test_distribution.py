@@ -1,4 +1,4 @@
-"""``kvnode-client``, built and installed without the server, and beside it."""
+"""The ``kvnode-client`` distribution, installed with and without the server."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def run(*words: object) -> str:
 
 
 def needed(name: str, found: set[str]) -> set[str]:
-    """A distribution and all that it needs here."""
+    """Return the names of a distribution and its transitive dependencies."""
     from packaging.requirements import Requirement
 
     name = re.sub(r"[-_.]+", "-", name).lower()
@@ -61,7 +61,7 @@ def wheels(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     return {re.sub("-.*", "", path.name): path for path in folder.iterdir()}
 
 
-def test_the_client_alone_has_every_module_that_it_imports() -> None:
+def test_client_distribution_includes_every_module_that_it_imports() -> None:
     wheel = tomllib.loads((CLIENT / "pyproject.toml").read_text())["tool"]["hatch"]["build"][
         "targets"
     ]["wheel"]
@@ -76,7 +76,7 @@ def test_the_client_alone_has_every_module_that_it_imports() -> None:
 
 
 @pytest.mark.slow
-def test_the_client_alone_and_beside_the_server(
+def test_client_works_with_and_without_the_server_installed(
     wheels: dict[str, Path], address: str, tmp_path: Path
 ) -> None:
     run("venv", "--without-pip", tmp_path)
@@ -103,7 +103,7 @@ def test_the_client_alone_and_beside_the_server(
 
     install = ("install", "--no-deps", "--no-index")
     alone, whole = "_kvnode_client/kvnode/client/__init__.py", "kvnode/client/__init__.py"
-    first = needed("aiohttp", set())  # no more than it says that it needs
+    first = needed("aiohttp", set())  # only the declared dependencies
     provide(first)
     pip(*install, wheels["kvnode_client"])
     assert used() == alone

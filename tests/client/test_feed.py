@@ -1,4 +1,4 @@
-"""Following a feed over nodes that hang up, break, fall silent and lose their leader."""
+"""``ChangeFeed`` with nodes that disconnect, hang and lose their leader."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ Script = Callable[[web.Request, web.StreamResponse], Awaitable[None]]
 
 
 class Node:
-    """A server whose n-th answer follows the n-th script; the last one counts for ever."""
+    """A server that runs the n-th script for its n-th request, and then repeats the last one."""
 
     def __init__(self, *scripts: Script) -> None:
         self.scripts = scripts
-        self.asked: list[tuple[str, str]] = []
+        self.requests: list[tuple[str, str]] = []
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
-        self.asked.append((request.path_qs, request.headers.get("Last-Event-ID", "")))
-        script = self.scripts[min(len(self.asked), len(self.scripts)) - 1]
+        self.requests.append((request.path_qs, request.headers.get("Last-Event-ID", "")))
+        script = self.scripts[min(len(self.requests), len(self.scripts)) - 1]
         reply = web.StreamResponse()
         await script(request, reply)
         return reply
@@ -62,7 +62,7 @@ def change(event_id: str, key: str = "a") -> bytes:
     return f"id: {event_id}\nevent: set\ndata: {json.dumps(data)}\n\n".encode()
 
 
-def telling(*parts: bytes, then: str = "end") -> Script:
+def sending(*parts: bytes, then: str = "end") -> Script:
     async def script(request: web.Request, reply: web.StreamResponse) -> None:
         await reply.prepare(request)
         for part in parts:
@@ -76,18 +76,18 @@ def telling(*parts: bytes, then: str = "end") -> Script:
     return script
 
 
-def refusing(status: int, text: str) -> Script:
+def failing(status: int, text: str) -> Script:
     async def script(_request: web.Request, _reply: web.StreamResponse) -> None:
-        raise _refusal(status, text)
+        raise _http_error(status, text)
 
     return script
 
 
-def _refusal(status: int, text: str) -> web.HTTPException:
-    class Refusal(web.HTTPException):
+def _http_error(status: int, text: str) -> web.HTTPException:
+    class HttpError(web.HTTPException):
         status_code = status
 
-    return Refusal(text=text)
+    return HttpError(text=text)
 
 
 async def take(feed: ChangeFeed, count: int) -> list[str]:
@@ -100,28 +100,28 @@ async def take(feed: ChangeFeed, count: int) -> list[str]:
     return found
 
 
-async def test_changes_come_as_values() -> None:
-    node = Node(telling(b"event: start\nid: 4\ndata: {}\n\n", change("5"), then="silence"))
+async def test_events_are_parsed_into_changes() -> None:
+    node = Node(sending(b"event: start\nid: 4\ndata: {}\n\n", change("5"), then="silence"))
     async with serving(node) as client, client.changes("a/ç") as feed:
         item = await anext(feed)
     assert (item.key, item.index, item.event_id, item.by, item.old) == ("a", 5, "5", "put", None)
     assert item.new is not None
     assert (item.new.value, item.new.flags) == (b"hi", 7)
-    assert node.asked == [("/v1/watch/a/%C3%A7", "")]
+    assert node.requests == [("/v1/watch/a/%C3%A7", "")]
 
 
 @pytest.mark.parametrize("then", ["end", "break"])
-async def test_it_goes_on_at_the_next_node_from_the_last_id(then: str) -> None:
-    one = Node(telling(change("5"), change("6.1"), then=then))
-    two = Node(telling(change("6"), change("7"), then="silence"))
+async def test_feed_resumes_at_the_next_node_from_the_last_id(then: str) -> None:
+    one = Node(sending(change("5"), change("6.1"), then=then))
+    two = Node(sending(change("6"), change("7"), then="silence"))
     async with serving(one, two) as client, client.changes(since=4) as feed:
         assert await take(feed, 4) == ["5", "6.1", "6", "7"]
         assert (feed.position, feed.reconnects) == ("7", 1)
-    assert [one.asked[0][1], two.asked[0][1]] == ["4", "6.1"]
+    assert [one.requests[0][1], two.requests[0][1]] == ["4", "6.1"]
 
 
-async def test_who_was_interrupted_goes_on() -> None:
-    node = Node(telling(change("5"), then="silence"), telling(change("6"), then="silence"))
+async def test_feed_resumes_after_a_cancelled_read() -> None:
+    node = Node(sending(change("5"), then="silence"), sending(change("6"), then="silence"))
     async with serving(node) as client, client.changes(since=4) as feed:
         assert await take(feed, 1) == ["5"]
         with pytest.raises(TimeoutError):
@@ -130,28 +130,28 @@ async def test_who_was_interrupted_goes_on() -> None:
         assert await take(feed, 1) == ["6"]
         await feed.aclose()
         assert await take(feed, 1) == []
-    assert [last for _, last in node.asked] == ["4", "5"]
+    assert [last for _, last in node.requests] == ["4", "5"]
 
 
-async def test_half_an_event_is_no_event() -> None:
+async def test_truncated_event_is_discarded() -> None:
     whole = change("6")
-    node = Node(telling(change("5"), whole[: len(whole) // 2]), telling(whole, then="silence"))
+    node = Node(sending(change("5"), whole[: len(whole) // 2]), sending(whole, then="silence"))
     async with serving(node) as client, client.changes(since=4) as feed:
         assert await take(feed, 2) == ["5", "6"]
-    assert [last for _, last in node.asked] == ["4", "5"]
+    assert [last for _, last in node.requests] == ["4", "5"]
 
 
-async def test_a_heartbeat_moves_the_position_on() -> None:
-    node = Node(telling(b": up to date\nid: 90\n\n"), telling(change("91"), then="silence"))
+async def test_heartbeat_advances_the_position() -> None:
+    node = Node(sending(b": up to date\nid: 90\n\n"), sending(change("91"), then="silence"))
     async with serving(node) as client, client.changes(since=4) as feed:
         assert await take(feed, 1) == ["91"]
-    assert [last for _, last in node.asked] == ["4", "90"]
+    assert [last for _, last in node.requests] == ["4", "90"]
 
 
-async def test_a_silent_node_is_left() -> None:
+async def test_feed_fails_over_from_a_silent_node() -> None:
     one, two = (
-        Node(telling(change("5"), then="silence")),
-        Node(telling(change("6"), then="silence")),
+        Node(sending(change("5"), then="silence")),
+        Node(sending(change("6"), then="silence")),
     )
     async with serving(one, two) as client:
         feed = client.changes(since=4)
@@ -160,56 +160,56 @@ async def test_a_silent_node_is_left() -> None:
             assert await take(feed, 2) == ["5", "6"]
 
 
-async def test_a_node_that_has_lost_its_leader_is_left() -> None:
-    """It may be cut off alone, and would tell nothing for as long as that lasts."""
+async def test_feed_fails_over_from_a_node_without_a_leader() -> None:
+    """The node may be partitioned, and would report no changes until the partition heals."""
     lost = b": no leader: there may be more\nid: 5\n\n"
-    one = Node(telling(change("5"), lost, then="silence"))
-    two = Node(telling(change("6"), then="silence"))
+    one = Node(sending(change("5"), lost, then="silence"))
+    two = Node(sending(change("6"), then="silence"))
     async with serving(one, two) as client, client.changes(since=4) as feed:
         assert await take(feed, 2) == ["5", "6"]
 
 
 async def test_failures_and_recovery_are_reported() -> None:
     ready = b"event: ready\nid: 4\ndata: {}\n\n"
-    node = Node(refusing(500, "No cluster leader"), telling(ready, change("5"), then="silence"))
+    node = Node(failing(500, "No cluster leader"), sending(ready, change("5"), then="silence"))
     seen: list[object] = []
     async with serving(node) as client, client.changes(on_status=seen.append) as feed:
         assert await take(feed, 1) == ["5"]
     assert [type(status) for status in seen] == [NoLeader, type(None)]
 
 
-async def test_refusals_that_pass_are_tried_again() -> None:
+async def test_temporary_errors_are_retried() -> None:
     node = Node(
-        refusing(500, "No cluster leader"),
-        refusing(500, "server overloaded, try again: too many"),
-        telling(change("5"), then="silence"),
+        failing(500, "No cluster leader"),
+        failing(500, "server overloaded, try again: too many"),
+        sending(change("5"), then="silence"),
     )
     async with serving(node) as client, client.changes(since=4) as feed:
         assert await take(feed, 1) == ["5"]
 
 
-async def test_a_node_that_is_down_is_passed_over(unused_tcp_port: int) -> None:
-    node = Node(telling(change("5"), then="silence"))
+async def test_unreachable_node_is_skipped(unused_tcp_port: int) -> None:
+    node = Node(sending(change("5"), then="silence"))
     async with serving(node) as client:
         client.requester.bases.insert(0, client.requester.bases[0].with_port(unused_tcp_port))
         async with client.changes(since=4) as feed:
             assert await take(feed, 1) == ["5"]
 
 
-async def test_a_compacted_point_ends_it() -> None:
+async def test_compacted_position_raises() -> None:
     text = "index 4 is compacted: the history begins at 90"
-    async with serving(Node(refusing(410, text))) as client, client.changes(since=4) as feed:
+    async with serving(Node(failing(410, text))) as client, client.changes(since=4) as feed:
         with pytest.raises(Compacted) as caught:
             await anext(feed)
     assert (caught.value.index, caught.value.oldest) == (4, 90)
     assert str(caught.value) == text
 
 
-async def test_a_reader_that_was_overtaken_is_told_so() -> None:
+async def test_compaction_during_the_stream_raises() -> None:
     document = {"Error": "…", "Index": 5, "Oldest": 70, "Newest": 99}
     last = f"event: compacted\ndata: {json.dumps(document)}\n\n".encode()
     async with (
-        serving(Node(telling(change("5"), last))) as client,
+        serving(Node(sending(change("5"), last))) as client,
         client.changes(since=4) as feed,
     ):
         assert await take(feed, 1) == ["5"]
@@ -217,27 +217,27 @@ async def test_a_reader_that_was_overtaken_is_told_so() -> None:
             await anext(feed)
 
 
-async def test_the_future_is_an_error_too() -> None:
+async def test_future_position_raises() -> None:
     text = "index 99 lies in the future: this cluster is at 7"
-    async with serving(Node(refusing(410, text))) as client, client.changes(since=99) as feed:
+    async with serving(Node(failing(410, text))) as client, client.changes(since=99) as feed:
         with pytest.raises(Compacted, match="lies in the future"):
             await anext(feed)
 
 
-async def test_a_mistake_is_not_tried_again() -> None:
-    node = Node(refusing(400, "Invalid index"))
+async def test_bad_request_is_not_retried() -> None:
+    node = Node(failing(400, "Invalid index"))
     async with serving(node) as client, client.changes() as feed:
         with pytest.raises(BadRequest, match="Invalid index"):
             await anext(feed)
-    assert len(node.asked) == 1
+    assert len(node.requests) == 1
     async with serving(node) as client:
         with pytest.raises(BadRequest):
             client.changes("/a")
 
 
-async def test_what_is_no_feed_is_refused() -> None:
+async def test_malformed_event_is_a_protocol_error() -> None:
     for nonsense in (b"event: set\ndata: {}\n\n", b"event: set\ndata: x\n\n", b"\xff\n\n"):
-        async with serving(Node(telling(nonsense))) as client, client.changes() as feed:
+        async with serving(Node(sending(nonsense))) as client, client.changes() as feed:
             with pytest.raises(RemoteProtocolError):
                 await anext(feed)
 
@@ -246,26 +246,26 @@ async def test_the_initial_state_comes_first() -> None:
     entry = (b'event: entry\ndata: {"LockIndex":0,"Key":"a","Flags":0,"Value":null,'
              b'"CreateIndex":1,"ModifyIndex":2}\n\n')  # fmt: skip
     ready = b"event: ready\nid: 9\ndata: {}\n\n"
-    node = Node(telling(entry, ready, change("10"), then="silence"))
+    node = Node(sending(entry, ready, change("10"), then="silence"))
     async with serving(node) as client, client.changes(initial=True) as feed:
         first = await anext(feed)
         assert (first.by, first.key, first.event_id, feed.ready) == ("initial", "a", "", False)
         assert (await anext(feed)).event_id == "10"
         assert feed.ready
-    assert node.asked[0][0] == "/v1/watch/?initial="
+    assert node.requests[0][0] == "/v1/watch/?initial="
 
 
-async def test_history_and_the_past() -> None:
+async def test_history_and_as_of_are_parsed() -> None:
     entry = {"LockIndex": 0, "Key": "a", "Flags": 0, "Value": "aGk=", "CreateIndex": 1,
              "ModifyIndex": 2}  # fmt: skip
     document = [
         {"Index": 3, "By": "delete", "Entry": None},
         {"Index": 2, "By": None, "Entry": entry},
     ]
-    asked: list[str] = []
+    requests: list[str] = []
 
     async def handler(request: web.Request) -> web.StreamResponse:
-        asked.append(request.path_qs)
+        requests.append(request.path_qs)
         if "as_of" in request.query:
             return web.json_response([entry])
         headers = {"X-Kvnode-More": "true", "X-Kvnode-Oldest-Index": "2"}
@@ -282,7 +282,7 @@ async def test_history_and_the_past() -> None:
     ]
     assert (found.complete, found.oldest_index) == (False, 2)
     assert pair is not None
-    assert asked == ["/v1/kv/a?history=&limit=2", "/v1/kv/a?as_of=2"]
+    assert requests == ["/v1/kv/a?history=&limit=2", "/v1/kv/a?as_of=2"]
 
 
 @given(cuts=st.lists(st.integers(0, 200), max_size=20))

@@ -1,4 +1,4 @@
-"""Locks, elections and sessions for the length of a block, and transactions."""
+"""Locks, elections and sessions as context managers, and transactions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvnode.errors import BadRequest, LockLost, Timeout, TransactionFailed
 
 
 async def end_session(kv: KvnodeClient, session_id: str) -> None:
-    """As an operator would, or the leader when nobody renews it."""
+    """Destroy a session, as an operator or its expiry would."""
     await kv.requester.ask("PUT", f"/v1/session/destroy/{session_id}")
 
 
@@ -36,7 +36,7 @@ async def test_a_lock_has_one_holder_and_leaves_nothing(kv: KvnodeClient) -> Non
     assert await kv.keys() == ()
 
 
-async def test_who_waits_gets_it_when_it_is_released(kv: KvnodeClient) -> None:
+async def test_waiter_acquires_the_lock_after_its_release(kv: KvnodeClient) -> None:
     async def wait() -> int:
         async with kv.lock("deploy", wait_s=5) as lock:
             return lock.index
@@ -48,10 +48,10 @@ async def test_who_waits_gets_it_when_it_is_released(kv: KvnodeClient) -> None:
     assert await waiting > lock.index
 
 
-async def test_a_lock_acquired_while_giving_up_is_released(
+async def test_lock_acquired_during_cancellation_is_released(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else nobody could have it during the lock-delay."""
+    """Otherwise the lock would be unavailable for the lock-delay."""
     ask = kv.requester.ask
 
     async def hold() -> None:
@@ -73,7 +73,7 @@ async def test_a_lock_acquired_while_giving_up_is_released(
         pass
 
 
-async def test_several_may_hold_a_lock_with_a_limit(kv: KvnodeClient) -> None:
+async def test_semaphore_admits_up_to_its_limit(kv: KvnodeClient) -> None:
     async with kv.lock("build", limit=2) as one, kv.lock("build", limit=2) as two:
         assert one.key != two.key
         with pytest.raises(Timeout):
@@ -85,11 +85,11 @@ async def test_several_may_hold_a_lock_with_a_limit(kv: KvnodeClient) -> None:
     assert await kv.keys() == ()
 
 
-async def test_who_loses_a_lock_is_interrupted_at_once(kv: KvnodeClient) -> None:
-    told: list[str] = []
+async def test_lost_lock_cancels_the_block_immediately(kv: KvnodeClient) -> None:
+    events: list[str] = []
 
     async def hold() -> None:
-        async with kv.lock("deploy", on_lost=lambda: told.append("lost")) as lock:
+        async with kv.lock("deploy", on_lost=lambda: events.append("lost")) as lock:
             try:
                 await end_session(kv, lock.session_id)
                 await asyncio.sleep(30)
@@ -99,20 +99,20 @@ async def test_who_loses_a_lock_is_interrupted_at_once(kv: KvnodeClient) -> None
 
     with pytest.raises(LockLost):
         await hold()
-    assert told == ["lost"]
+    assert events == ["lost"]
 
 
-async def test_an_error_in_the_block_comes_out_and_releases(kv: KvnodeClient) -> None:
+async def test_error_in_the_block_propagates_and_releases_the_lock(kv: KvnodeClient) -> None:
     with pytest.raises(ZeroDivisionError):
         async with kv.lock("deploy"):
             raise ZeroDivisionError
-    with pytest.raises(TimeoutError):  # the block's own
+    with pytest.raises(TimeoutError):  # raised by the block itself
         async with kv.lock("deploy", wait_s=0), asyncio.timeout(0):
             await asyncio.sleep(30)
     assert await kv.keys() == ()
 
 
-async def test_what_cannot_be_held_is_the_callers_mistake(kv: KvnodeClient) -> None:
+async def test_invalid_arguments_raise_bad_request(kv: KvnodeClient) -> None:
     with pytest.raises(BadRequest, match="at least 1"):
         async with kv.lock("deploy", limit=0):
             raise AssertionError
@@ -120,10 +120,10 @@ async def test_what_cannot_be_held_is_the_callers_mistake(kv: KvnodeClient) -> N
         async with kv.lock("deploy", ttl_s=1e6):
             raise AssertionError
     with pytest.raises(BadRequest, match="UTF-8"):
-        kv.transaction().put("\udcff", "1")  # it would write another key
+        kv.transaction().put("\udcff", "1")  # it would write a different key
 
 
-async def test_an_election_shows_who_leads(kv: KvnodeClient) -> None:
+async def test_watch_election_yields_each_leader(kv: KvnodeClient) -> None:
     seen = kv.watch_election("scheduler")
     assert await anext(seen) == ""
     async with kv.election("scheduler", "host-1"):
@@ -135,7 +135,7 @@ async def test_an_election_shows_who_leads(kv: KvnodeClient) -> None:
     await seen.aclose()
 
 
-async def test_keys_of_a_session_go_with_it(kv: KvnodeClient) -> None:
+async def test_keys_are_deleted_with_their_session(kv: KvnodeClient) -> None:
     async with kv.session("worker", delete=True) as session:
         assert await kv.put("workers/7", "here", acquire=session.session_id)
         async with kv.session() as other:
@@ -144,7 +144,7 @@ async def test_keys_of_a_session_go_with_it(kv: KvnodeClient) -> None:
     assert await kv.get("workers/7") is None
 
     async def outlive() -> None:
-        # Not only at the next renewal.
+        # The loss must be noticed before the next renewal.
         async with asyncio.timeout(15), kv.session(ttl_s=60) as session:
             await end_session(kv, session.session_id)
             await asyncio.sleep(30)
@@ -155,22 +155,21 @@ async def test_keys_of_a_session_go_with_it(kv: KvnodeClient) -> None:
 
 @pytest.fixture
 async def both(kv: KvnodeClient) -> AsyncIterator[KvnodeClient]:
-    """A client of two nodes; the second one says nothing."""
+    """A client with two addresses, of which the second never responds."""
     closed = asyncio.Event()
 
-    async def say_nothing(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def never_respond(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await closed.wait()
         writer.close()
 
-    async with await asyncio.start_server(say_nothing, "127.0.0.1", 0) as silent:
+    async with await asyncio.start_server(never_respond, "127.0.0.1", 0) as silent:
         port = silent.sockets[0].getsockname()[1]
         async with KvnodeClient([str(kv.requester.bases[0]), f"127.0.0.1:{port}"]) as both:
             yield both
         closed.set()
 
 
-async def test_a_silent_node_ends_no_session(both: KvnodeClient) -> None:
-    """As long as another one answers."""
+async def test_renewal_fails_over_from_a_silent_node(both: KvnodeClient) -> None:
     lease = Lease(both, name="", ttl_s=2, delete=False, lock_delay_s=0)
     await lease.begin()
     both.requester._preferred = 1
@@ -178,7 +177,7 @@ async def test_a_silent_node_ends_no_session(both: KvnodeClient) -> None:
 
 
 @pytest.mark.slow
-async def test_a_silent_node_hides_no_loss(kv: KvnodeClient, both: KvnodeClient) -> None:
+async def test_loss_is_noticed_despite_a_silent_node(kv: KvnodeClient, both: KvnodeClient) -> None:
     lease = Lease(both, name="", ttl_s=4, delete=False, lock_delay_s=0)
     await lease.begin()
     mutex = Mutex("deploy", lease)
@@ -188,15 +187,15 @@ async def test_a_silent_node_hides_no_loss(kv: KvnodeClient, both: KvnodeClient)
     await end_session(kv, lease.session_id)
     async with asyncio.timeout(15):
         assert await asyncio.gather(*losing) == [
-            "deploy/.lock is held by nobody",
+            "deploy/.lock is held by no session",
             "the session has ended",
         ]
 
 
-async def test_a_session_counts_from_when_it_began(
+async def test_slow_session_creation_is_followed_by_a_renewal(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The cluster may have had no leader for a while."""
+    """Creation is slow while the cluster has no leader, which uses up part of the TTL."""
     ask = kv.requester.ask
 
     async def ask_late(method: str, path: str, **options: Any) -> Reply:
@@ -206,12 +205,12 @@ async def test_a_session_counts_from_when_it_began(
 
     monkeypatch.setattr(kv.requester, "ask", ask_late)
     lease = Lease(kv, name="", ttl_s=1.5, delete=False, lock_delay_s=0)
-    asked = asyncio.get_running_loop().time()
+    started = asyncio.get_running_loop().time()
     await lease.begin()
-    assert lease.valid_until > asked + 1.5 + 0.5
+    assert lease.valid_until > started + 1.5 + 0.5
 
 
-async def test_a_transaction_is_done_as_a_whole_or_not_at_all(kv: KvnodeClient) -> None:
+async def test_transaction_is_atomic(kv: KvnodeClient) -> None:
     await kv.put("b", "old", flags=7)
     read = await kv.transaction().put("a", b"\0", cas=0).get("b").delete("b").commit()
     assert [(pair.key, pair.flags) for pair in read] == [("a", 0), ("b", 7)]

@@ -1,4 +1,4 @@
-"""Writes that are sent again until somebody knows what became of them: to a kvnode, and to nobody else."""
+"""Writes are retried with an idempotency key, but only against kvnode. Also tests kvnode's extensions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ UNKNOWN = "leadership lost while committing log: the outcome of this write is un
 
 
 class Server:
-    """Notes what writes it gets, and fails them as told: by hanging up, or by an answer."""
+    """Records the writes that it receives, and fails them as scripted with a disconnect or an error."""
 
     def __init__(self, *failures: str, headers: dict[str, str]) -> None:
         self.failures = list(failures)
@@ -55,7 +55,7 @@ async def serving(server: Server, timeout_s: float = 5.0) -> AsyncIterator[Kvnod
 
 
 @pytest.mark.parametrize("failure", ["hang up", UNKNOWN])
-async def test_a_kvnode_is_asked_again_with_the_same_key(failure: str) -> None:
+async def test_write_to_kvnode_is_retried_with_the_same_key(failure: str) -> None:
     server = Server(failure, failure, headers=KVNODE)
     async with serving(server) as kv:
         assert await kv.put("a", "1", cas=7) is True
@@ -67,8 +67,8 @@ async def test_a_kvnode_is_asked_again_with_the_same_key(failure: str) -> None:
     assert server.probes <= 1
 
 
-async def test_a_write_that_was_done_is_not_sent_for_ever() -> None:
-    """Its answer was too large for the node to keep."""
+async def test_applied_write_without_a_stored_result_is_not_retried_again() -> None:
+    """The result was too large for the node to retain."""
     server = Server("hang up", "this write was executed before, at index 7", headers=KVNODE)
     server.status = 409
     async with serving(server) as kv:
@@ -78,12 +78,12 @@ async def test_a_write_that_was_done_is_not_sent_for_ever() -> None:
     assert len(server.writes) == 2
 
 
-async def test_a_refusal_says_nothing_of_an_earlier_try() -> None:
+async def test_denied_retry_leaves_the_outcome_unknown() -> None:
     """The token may have been deleted in between."""
     server = Server("hang up", "Permission denied", "Permission denied", headers=KVNODE)
     server.status = 403
     async with serving(server) as kv:
-        with pytest.raises(NotNow, match="an earlier try may have been executed") as caught:
+        with pytest.raises(NotNow, match="an earlier attempt may have been applied") as caught:
             await kv.put("a", "1")
         assert caught.value.took_effect == "unknown"
         with pytest.raises(PermissionDenied):
@@ -91,8 +91,8 @@ async def test_a_refusal_says_nothing_of_an_earlier_try() -> None:
 
 
 @pytest.mark.parametrize("failure", ["hang up", UNKNOWN])
-async def test_who_is_no_kvnode_is_not_asked_again(failure: str) -> None:
-    """Consul ignores the header, and would do it twice."""
+async def test_write_to_consul_is_not_retried(failure: str) -> None:
+    """Consul ignores the header, and would apply the write twice."""
     server = Server(failure, headers={})
     async with serving(server) as kv:
         with pytest.raises(NotNow) as caught:
@@ -102,7 +102,7 @@ async def test_who_is_no_kvnode_is_not_asked_again(failure: str) -> None:
     assert server.probes <= 1
 
 
-async def test_what_may_have_happened_stays_unknown_whatever_the_last_try_says() -> None:
+async def test_unknown_outcome_is_kept_despite_later_definite_failures() -> None:
     server = Server("hang up", *["No cluster leader"] * 50, headers=KVNODE)
     async with serving(server, timeout_s=1.5) as kv:
         with pytest.raises(NotNow) as caught:
@@ -111,7 +111,7 @@ async def test_what_may_have_happened_stays_unknown_whatever_the_last_try_says()
     assert len(server.writes) > 1
 
 
-async def test_other_routes_are_never_asked_twice_in_doubt() -> None:
+async def test_routes_without_idempotency_keys_are_not_retried() -> None:
     server = Server("hang up", headers=KVNODE)
     async with serving(server) as kv:
         assert await kv.leader()
@@ -120,7 +120,7 @@ async def test_other_routes_are_never_asked_twice_in_doubt() -> None:
     assert server.writes == [("POST", None)]
 
 
-async def test_the_option_turns_it_off() -> None:
+async def test_idempotent_false_disables_keys_and_retries() -> None:
     server = Server("hang up", headers=KVNODE)
     async with serving(server) as kv:
         kv.requester._idempotent = False
@@ -142,8 +142,9 @@ async def test_counters(kv: KvnodeClient) -> None:
 
 
 @pytest.mark.slow
-async def test_a_key_with_a_time_to_live(kv: KvnodeClient) -> None:
-    await kv.put("a", "1", ttl_s=2)  # of one stall a second counts: then it is still there
+async def test_key_expires_after_its_ttl(kv: KvnodeClient) -> None:
+    # a stall counts for at most one second, so the key is still there
+    await kv.put("a", "1", ttl_s=2)
     answer = await kv.read("a")
     assert answer.value is not None
     assert (await kv.read("a", index=answer.index, wait_s=10)).value is None
@@ -176,8 +177,8 @@ async def test_pages_and_counts(kv: KvnodeClient) -> None:
     assert ([pair.key for pair in last.items], last.next_after) == (["é&"], "é&")
 
 
-async def test_a_page_that_ends_with_a_very_long_name(kv: KvnodeClient) -> None:
-    """It does not fit into a header, and no command line could take what the server writes instead."""
+async def test_page_can_end_with_a_very_long_key(kv: KvnodeClient) -> None:
+    """The key does not fit a header, so the server encodes it and the client must decode it."""
     names = ["é" * 2000 + str(number) for number in range(3)]
     for name in names:
         await kv.put(name, "")
@@ -186,8 +187,8 @@ async def test_a_page_that_ends_with_a_very_long_name(kv: KvnodeClient) -> None:
     assert (await kv.key_page(limit=2, after=first.next_after)).items == tuple(names[1:])
 
 
-async def test_many_retries_count_once(kv: KvnodeClient) -> None:
-    """The answer is thrown away at random, and the request sent again."""
+async def test_retried_increments_are_applied_once(kv: KvnodeClient) -> None:
+    """Every third response is discarded, so its request is retried."""
     once = kv.requester._once
     calls = 0
 
@@ -196,7 +197,7 @@ async def test_many_retries_count_once(kv: KvnodeClient) -> None:
         calls += 1
         reply = await once(*args)  # type: ignore[arg-type]
         if calls % 3 == 1:
-            raise NotNow("the answer was lost", took_effect="unknown")
+            raise NotNow("the response was lost", took_effect="unknown")
         return reply
 
     kv.requester._once = lossy  # type: ignore[method-assign,assignment]

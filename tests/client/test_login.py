@@ -1,4 +1,4 @@
-"""A program that logs in by its own identity, against a node with access rules."""
+"""Login through an auth method, against a node with ACLs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.parametrize("ruled", [True], ids=["fast"], indirect=Tru
 
 @pytest.fixture
 def pod(ruled: Ruled, tmp_path: Path) -> Callable[[], KvnodeClient]:
-    """A client in a pod, which Kubernetes gave a token."""
+    """A factory for a client with a Kubernetes service account token."""
     file = tmp_path / "token"
     file.write_text(signed() + "\n", encoding="utf-8-sig")
 
@@ -36,12 +36,12 @@ def pod(ruled: Ruled, tmp_path: Path) -> Callable[[], KvnodeClient]:
 
 
 async def tokens(ruled: Ruled) -> list[str]:
-    """Those that came from logging in."""
-    answer = await ruled.ask("GET", "/v1/acl/tokens")
-    return [each["AccessorID"] for each in json.loads(answer.body) if each.get("AuthMethod")]
+    """Return the accessor IDs of the tokens that logins created."""
+    response = await ruled.ask("GET", "/v1/acl/tokens")
+    return [each["AccessorID"] for each in json.loads(response.body) if each.get("AuthMethod")]
 
 
-async def test_a_pod_logs_in_and_out_by_itself(
+async def test_client_logs_in_and_out_automatically(
     ruled: Ruled, pod: Callable[[], KvnodeClient]
 ) -> None:
     await prepare(ruled, CONFIG)
@@ -53,12 +53,14 @@ async def test_a_pod_logs_in_and_out_by_itself(
             assert (await anext(feed)).key == "shop/a"
         (token,) = await tokens(ruled)
         await ruled.ask("DELETE", f"/v1/acl/token/{token}")
-        assert await kv.put("shop/a", "2"), "who was forgotten logs in again"
+        assert await kv.put("shop/a", "2"), "the client logs in again after its token was deleted"
         assert await tokens(ruled) != [token]
     assert await tokens(ruled) == []
 
 
-async def test_it_renews_its_token_in_time(ruled: Ruled, pod: Callable[[], KvnodeClient]) -> None:
+async def test_token_is_renewed_at_half_its_lifetime(
+    ruled: Ruled, pod: Callable[[], KvnodeClient]
+) -> None:
     await prepare(ruled, CONFIG, MaxTokenTTL="1m")
     async with pod() as kv:
         await kv.put("shop/a", "1")
@@ -71,18 +73,20 @@ async def test_it_renews_its_token_in_time(ruled: Ruled, pod: Callable[[], Kvnod
         assert len(await tokens(ruled)) == 2
         login._renew_s = loop.time()
         await ruled.ask("DELETE", "/v1/acl/auth-method/m")
-        with pytest.raises(PermissionDenied, match="the auth method m lets nobody in"):
+        with pytest.raises(PermissionDenied, match="the auth method m denied the login"):
             await kv.put("shop/a", "3")
         assert first
 
 
-async def test_who_proves_nothing_is_told_why(
+async def test_missing_bearer_token_file_is_reported(
     ruled: Ruled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVNODE_AUTH_METHOD", "m")
     monkeypatch.setenv("KVNODE_AUTH_TOKEN_FILE", "/no/such/file")
     async with KvnodeClient(f"127.0.0.1:{ruled.node.server.port}") as kv:
-        with pytest.raises(BadRequest, match=r"nothing to log in with: .*/no/such/file"):
+        with pytest.raises(
+            BadRequest, match=r"cannot read the bearer token for the login: .*/no/such/file"
+        ):
             await kv.get("shop/a")
 
 

@@ -1,4 +1,4 @@
-"""Logging in at a node that is slow, or answers something else."""
+"""Login at a node that is slow or sends a malformed response."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ TOKEN = {
 
 @pytest.fixture
 def proof(tmp_path: Path) -> str:
-    """The file that proves who this program is."""
+    """The file with the bearer token."""
     file = tmp_path / "token"
     file.write_text("proof")
     return str(file)
 
 
 def node(login: Handler) -> Handler:
-    """Answer a login by ``login``, and everything else by what a leader says."""
+    """Return a handler that passes logins to ``login``, and echoes the token of every other request."""
 
     async def handler(request: web.Request) -> web.StreamResponse:
         if request.path.endswith("/login"):
@@ -38,13 +38,13 @@ def node(login: Handler) -> Handler:
     return handler
 
 
-async def test_a_slow_renewal_delays_nobody_else(proof: str) -> None:
-    asked, answered = asyncio.Event(), asyncio.Event()
-    answered.set()
+async def test_slow_renewal_does_not_delay_other_requests(proof: str) -> None:
+    received, released = asyncio.Event(), asyncio.Event()
+    released.set()
 
     async def login(_request: web.Request) -> web.StreamResponse:
-        asked.set()
-        await answered.wait()
+        received.set()
+        await released.wait()
         return web.json_response(TOKEN)
 
     async with (
@@ -52,20 +52,20 @@ async def test_a_slow_renewal_delays_nobody_else(proof: str) -> None:
         KvnodeClient(url, auth_method="m", auth_token_file=proof) as kv,
     ):
         assert await kv.leader() == "s3cret"
-        asked.clear()
-        answered.clear()
+        received.clear()
+        released.clear()
         assert kv.requester._login is not None
         kv.requester._login._renew_s = 0
         renewing = asyncio.create_task(kv.leader())
-        await asked.wait()
+        await received.wait()
         assert await kv.leader() == "s3cret"
         assert not renewing.done()
-        answered.set()
+        released.set()
         await renewing
 
 
-async def test_an_answer_without_a_token_is_not_repeated(proof: str) -> None:
-    """It may hold a secret all the same."""
+async def test_malformed_login_response_is_not_quoted(proof: str) -> None:
+    """It may still contain a secret."""
 
     async def login(_request: web.Request) -> web.StreamResponse:
         return web.json_response({**TOKEN, "CreateTime": None})
@@ -74,6 +74,6 @@ async def test_an_answer_without_a_token_is_not_repeated(proof: str) -> None:
         serving(node(login)) as url,
         KvnodeClient(url, auth_method="m", auth_token_file=proof) as kv,
     ):
-        with pytest.raises(RemoteProtocolError, match="not an access token") as caught:
+        with pytest.raises(RemoteProtocolError, match="expected an ACL token") as caught:
             await kv.leader()
         assert "s3cret" not in str(caught.value)

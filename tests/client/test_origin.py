@@ -1,4 +1,4 @@
-"""Addresses as people write them, and answers that came from neither kvnode nor Consul."""
+"""Address parsing, and responses that come from neither kvnode nor Consul."""
 
 from __future__ import annotations
 
@@ -35,17 +35,17 @@ def test_an_address_keeps_its_path(address: str, meant: str) -> None:
     assert str(route_url(base_url(address), "/")) == meant
 
 
-def test_any_bytes_can_be_asked_for() -> None:
-    """What a terminal gives for bytes that are no UTF-8 reaches the server as the same bytes."""
+def test_non_utf8_keys_are_percent_encoded() -> None:
+    """Bytes from a terminal that are not valid UTF-8 reach the server unchanged."""
     given = b"caf\xe9".decode(errors="surrogateescape")
     url = route_url(base_url("h"), kv_path(given), [("after", given), ("stale", "")])
     assert str(url) == "http://h/v1/kv/caf%E9?after=caf%E9&stale="
 
 
 @pytest.mark.parametrize("key", ["a//b", "./a", "a/..", "a/./b", "..", "a//"])
-def test_keys_that_a_path_cannot_name_are_refused_here(key: str) -> None:
-    """Servers redirect to another path; a proxy may quietly ask for another key."""
-    with pytest.raises(BadRequest, match="clean those out"):
+def test_keys_that_a_url_cannot_express_are_rejected_locally(key: str) -> None:
+    """Servers redirect to the normalized path, and a proxy may silently request a different key."""
+    with pytest.raises(BadRequest, match="cannot be used in a URL"):
         kv_path(key)
     assert kv_path("a/..b/.c/d./") == "/v1/kv/a/..b/.c/d./"
 
@@ -62,30 +62,32 @@ PAGE = "<html>\r\n<head><title>404 Not Found</title></head><center>nginx</center
         {"text": "Invalid URL path: not a recognized HTTP API endpoint\n", "headers": {"X-Kvnode-Node": "n"}},
     ],
 )  # fmt: skip
-async def test_only_kvnode_and_consul_can_say_that_there_is_no_key(answer: dict[str, str]) -> None:
+async def test_foreign_404_is_not_a_missing_key(answer: dict[str, str]) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         return web.Response(status=404, **answer)  # type: ignore[arg-type]
 
     async with serving(handler) as url, KvnodeClient(url + "consul") as kv:
         for call in (kv.get("k"), kv.list("k"), kv.keys("k"), kv.history("k"), kv.put("k", "v")):
-            with pytest.raises(BadRequest, match="no kvnode or Consul that knows") as caught:
+            with pytest.raises(
+                BadRequest, match="not kvnode or Consul, or does not have"
+            ) as caught:
                 await call
             assert f"{url}consul/v1/kv/k" in str(caught.value)
             assert "<" not in str(caught.value)
 
 
-async def test_who_asks_a_port_with_tls_in_plain_learns_its_address() -> None:
-    """``--ca-file`` alone does not choose https, and an address without a scheme means http."""
+async def test_plain_request_to_a_tls_port_suggests_https() -> None:
+    """``--ca-file`` alone does not select HTTPS, and an address without a scheme means HTTP."""
     text = "Client sent an HTTP request to an HTTPS server.\n"
     handler, _ = answering(web.Response(status=400, text=text))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         with pytest.raises(BadRequest) as caught:
             await kv.get("k")
-        assert str(caught.value).endswith(f": write its address as https{url[4:].rstrip('/')}")
+        assert str(caught.value).endswith(f": use the address https{url[4:].rstrip('/')}")
 
 
-async def test_a_page_to_log_in_at_is_no_answer() -> None:
-    """A restore was called done, and a change feed waited for ever."""
+async def test_login_page_of_a_proxy_is_an_error() -> None:
+    """Otherwise a restore would seem to succeed, and a change feed would wait forever."""
     handler, _ = answering(
         web.Response(text="<title>Please log in</title>", content_type="text/html")
     )
@@ -98,11 +100,11 @@ async def test_a_page_to_log_in_at_is_no_answer() -> None:
             kv.save_snapshot(lambda _: None),
             kv.restore_snapshot(BytesIO(b"archive"), 7),
         ):
-            with pytest.raises(BadRequest, match=r"answers there \(HTTP 200 OK: Please log in\)"):
+            with pytest.raises(BadRequest, match=r"this route \(HTTP 200 OK: Please log in\)"):
                 await call
 
 
-async def test_a_restore_is_done_only_when_the_server_says_nothing() -> None:
+async def test_unexpected_restore_response_is_a_protocol_error() -> None:
     handler, _ = answering(web.Response(text="OK"))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         with pytest.raises(RemoteProtocolError, match="not the report of a restore: b'OK'"):
@@ -110,7 +112,7 @@ async def test_a_restore_is_done_only_when_the_server_says_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "told"),
+    ("answer", "message"),
     [
         ({"status": 307, "headers": {"Location": "https://h/"}}, "redirects to https://h/"),
         ({"status": 400}, "HTTP 400 Bad Request"),
@@ -122,24 +124,24 @@ async def test_a_restore_is_done_only_when_the_server_says_nothing() -> None:
         ({"status": 599}, "HTTP 599$"),
     ],
 )
-async def test_a_refusal_names_its_cause(answer: dict[str, object], told: str) -> None:
+async def test_error_response_names_its_cause(answer: dict[str, object], message: str) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         return web.Response(**answer)  # type: ignore[arg-type]
 
     async with serving(handler) as url, KvnodeClient(url, timeout_s=0.3) as kv:
-        with pytest.raises(KvnodeError, match=told):
+        with pytest.raises(KvnodeError, match=message):
             await kv.put("k", "v")
 
 
-async def test_a_character_that_the_server_does_not_take_is_named() -> None:
+async def test_rejected_non_printable_character_is_named() -> None:
     handler, _ = answering(web.Response(status=400))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         with pytest.raises(BadRequest, match=r"U\+00A0, no-break space"):
             await kv.get("a\u00a0b")
 
 
-async def test_what_only_kvnode_has_is_not_sent_to_consul() -> None:
-    """Consul ignores the parameter: it would store an empty value, or one that never goes away."""
+async def test_writes_that_require_kvnode_are_not_sent_to_consul() -> None:
+    """Consul would ignore the parameter, and store an empty value or one that never expires."""
     handler, seen = answering(web.Response(text='"10.0.0.1:8300"'))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         for call in (kv.add("k"), kv.copy("a", "b"), kv.move("a", "b"), kv.put("k", "v", ttl_s=9)):
@@ -148,20 +150,20 @@ async def test_what_only_kvnode_has_is_not_sent_to_consul() -> None:
     assert {request.method for request in seen} == {"GET"}
 
 
-async def test_what_only_kvnode_knows_is_not_taken_from_consul() -> None:
-    """It would give today's value for yesterday's, and the first page again and again."""
+async def test_reads_that_require_kvnode_fail_against_consul() -> None:
+    """Consul would return the current value instead of an old one, and always the first page."""
     handler, _ = answering(web.Response(text="[]", headers=CONSUL))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         for call in (kv.get_as_of("k", 7), kv.page(limit=2), kv.key_page(limit=2), kv.history("k")):
-            with pytest.raises(BadRequest, match="only kvnode has"):
+            with pytest.raises(BadRequest, match="requires a kvnode server"):
                 await call
     handler, _ = answering(web.Response(text="[]", headers=KVNODE))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         assert (await kv.page(limit=2)).items == ()
 
 
-async def test_a_lock_is_not_lost_because_a_proxy_knows_no_route() -> None:
-    """While its pods change, a proxy may answer by itself; only the server ends a session."""
+async def test_404_from_a_proxy_does_not_end_a_session() -> None:
+    """A proxy may respond by itself while its backends change. Only the server can end a session."""
     session = {"text": '{"ID":"s"}'}
     foreign = {"status": 404, "text": PAGE, "content_type": "text/html"}
     gone = {"status": 404, "text": "Session id 's' not found"}
@@ -173,7 +175,7 @@ async def test_a_lock_is_not_lost_because_a_proxy_knows_no_route() -> None:
     assert len(seen) == 4
 
 
-async def test_a_name_and_password_reach_the_proxy_and_nobody_else(refusing: str) -> None:
+async def test_basic_auth_credentials_are_sent_but_never_shown(refusing: str) -> None:
     handler, seen = answering(web.Response(status=404))
     async with serving(handler) as url:
         address = url.replace("http://", "http://me:secret@")

@@ -1,4 +1,4 @@
-"""Shared values and call-backs on a change of leader."""
+"""``kvnode.replicated``: shared values and leader election callbacks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvnode.client import KvnodeClient
 from kvnode.replicated import Replicated, ReplicatedDict, ReplicatedList, take_part
 
 
-async def test_a_value_is_the_same_for_all(kv: KvnodeClient) -> None:
+async def test_value_is_shared_between_instances(kv: KvnodeClient) -> None:
     mine, yours = (Replicated(kv, "settings", {"limit": 10}) for _ in range(2))
     (await mine.get())["limit"] = 0
     assert await yours.get() == {"limit": 10}, "the default was not changed"
@@ -18,13 +18,13 @@ async def test_a_value_is_the_same_for_all(kv: KvnodeClient) -> None:
     assert await yours.get() == {"limit": 20, "name": "ä"}
 
 
-async def test_no_change_is_lost(kv: KvnodeClient) -> None:
+async def test_concurrent_changes_are_not_lost(kv: KvnodeClient) -> None:
     count = Replicated(kv, "count", 0)
     await asyncio.gather(*(count.change(lambda n: n + 1) for _ in range(10)))
     assert await count.get() == 10
 
 
-async def test_a_list_gives_each_item_once(kv: KvnodeClient) -> None:
+async def test_concurrent_pops_return_each_item_once(kv: KvnodeClient) -> None:
     jobs: ReplicatedList[int] = ReplicatedList(kv, "jobs")
     await jobs.append(0)
     await jobs.extend(range(1, 5))
@@ -45,8 +45,8 @@ async def test_a_dictionary_has_a_key_for_each_entry(kv: KvnodeClient) -> None:
     assert await kv.keys() == ("users/bob", "users/eve/x")
 
 
-async def test_who_leads_is_told(kv: KvnodeClient) -> None:
-    said: asyncio.Queue[str] = asyncio.Queue()
+async def test_callbacks_report_leader_changes(kv: KvnodeClient) -> None:
+    events: asyncio.Queue[str] = asyncio.Queue()
 
     def start(name: str) -> asyncio.Task[None]:
         return asyncio.create_task(
@@ -54,16 +54,16 @@ async def test_who_leads_is_told(kv: KvnodeClient) -> None:
                 kv,
                 "scheduler",
                 name,
-                on_leader=lambda: said.put_nowait(f"{name} leads"),
-                on_follower=lambda: said.put_nowait(f"{name} follows"),
-                on_change=lambda leader: said.put_nowait(f"{name} hears {leader}"),
+                on_leader=lambda: events.put_nowait(f"{name} leads"),
+                on_follower=lambda: events.put_nowait(f"{name} follows"),
+                on_change=lambda leader: events.put_nowait(f"{name} hears {leader}"),
             )
         )
 
     async def until(*expected: str) -> None:
         missing = set(expected)
         while missing:
-            missing.discard(await said.get())
+            missing.discard(await events.get())
 
     first = start("a")
     await until("a leads", "a hears a")
@@ -71,7 +71,7 @@ async def test_who_leads_is_told(kv: KvnodeClient) -> None:
     await until("b hears a")
     first.cancel()
     await until("a follows", "b leads", "b hears b")
-    await kv.delete("scheduler/.lock")  # the lock is lost, and taken again
+    await kv.delete("scheduler/.lock")  # the lock is lost, and acquired again
     await until("b follows", "b leads")
     second.cancel()
     await asyncio.gather(first, second, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""The client without an event loop: in threads, in a notebook, after a fork, at the interpreter's end."""
+"""``SyncKvnodeClient`` in threads, in a notebook, after a fork and at interpreter exit."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def kv(address: str) -> Iterator[SyncKvnodeClient]:
 
 
 def test_both_clients_have_the_same_methods() -> None:
-    """Names, parameters and defaults."""
+    """The names, parameters and defaults are equal."""
     methods = {
         name: inspect.signature(method).parameters
         for name, method in inspect.getmembers(KvnodeClient, inspect.isfunction)
@@ -93,15 +93,15 @@ def test_a_lost_lock_ends_its_block_with_an_error(kv: SyncKvnodeClient) -> None:
         raise AssertionError
 
 
-def test_a_call_back_cannot_wait_for_its_own_thread(kv: SyncKvnodeClient) -> None:
-    """It would wait for ever."""
+def test_callback_cannot_call_the_client(kv: SyncKvnodeClient) -> None:
+    """The call would deadlock."""
     with pytest.raises(RuntimeError, match="another thread"):
         kv.save_snapshot(lambda _piece: kv.put("a", "1") and None)
 
 
 @pytest.mark.slow
-def test_a_view_takes_a_lock(kv: SyncKvnodeClient) -> None:
-    """As in Flask or Django: one client for the module, requests in many threads."""
+def test_wsgi_views_in_threads_share_one_client(kv: SyncKvnodeClient) -> None:
+    """As in Flask or Django, there is one client for the module and requests run in many threads."""
 
     def view(_request: WSGIEnvironment, start_response: StartResponse) -> list[bytes]:
         with kv.lock("stock"):
@@ -112,12 +112,12 @@ def test_a_view_takes_a_lock(kv: SyncKvnodeClient) -> None:
         return [b"%d" % sold]
 
     with ThreadPoolExecutor(4) as requests:
-        answers = requests.map(lambda _: view({}, lambda *_: io.BytesIO().write), range(8))
-        assert sorted(int(answer[0]) for answer in answers) == [*range(1, 9)]
+        responses = requests.map(lambda _: view({}, lambda *_: io.BytesIO().write), range(8))
+        assert sorted(int(response[0]) for response in responses) == [*range(1, 9)]
 
 
 async def test_a_notebook_cell_takes_a_lock(kv: SyncKvnodeClient, address: str) -> None:
-    """Jupyter runs cells inside of its own running loop, where ``asyncio.run`` is refused."""
+    """Jupyter runs cells inside its own event loop, where ``asyncio.run`` fails."""
     assert asyncio.get_running_loop().is_running()
     cell = """
 kv = SyncKvnodeClient(address)
@@ -135,7 +135,7 @@ def test_a_feed_ends_with_its_client(kv: SyncKvnodeClient) -> None:
         kv.put("a", "1")
         assert next(feed).key == "a"
         kv.close()
-        with pytest.raises(RuntimeError, match="closed since"):
+        with pytest.raises(RuntimeError, match="the client was closed"):
             next(feed)
 
 
@@ -152,8 +152,8 @@ def test_a_forgotten_lock_is_released_from_the_clients_own_thread(kv: SyncKvnode
         pass
 
 
-def test_a_closed_client_keeps_nothing(kv: SyncKvnodeClient) -> None:
-    """One client may be opened and closed for every request of a web application."""
+def test_closed_client_releases_its_thread(kv: SyncKvnodeClient) -> None:
+    """A web application may open and close a client for every request."""
     kv.get("a")
     thread = weakref.ref(kv._running().thread)
     kv.close()
@@ -175,8 +175,8 @@ atexit.register(thread.stop)
 """
 
 
-def test_names_are_looked_up_at_the_end_of_the_program() -> None:
-    """What is released then may need a new connection."""
+def test_dns_lookups_work_at_interpreter_exit() -> None:
+    """Releasing a lock at exit may need a new connection."""
     done = subprocess.run(
         [sys.executable, "-c", AT_THE_END], capture_output=True, text=True, check=False
     )
@@ -198,24 +198,26 @@ if not child:
     try:
         lock.check()
     except LockLost:
-        pass  # nobody tells this process when it is lost
+        pass  # a forked child is not notified of a loss
     else:
         sys.exit(1)
     assert kv.put("forked/child", "1")
     with kv.lock("child"):
         assert kv.get(lock.key).session == lock.session_id
-    sys.exit(7)  # an ordinary end, which must not touch what is the parent's
+    sys.exit(7)  # a normal exit, which must not touch the parent's lock
 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 assert kv.put("forked/parent", "1")
 lock.check()
 held.__exit__(None, None, None)
-left = kv.lock("left")  # what nobody leaves is released at the end
+left = kv.lock("left")  # a lock that is still held is released at exit
 left.__enter__()
 print(*kv.keys("forked/"), "done")
 """
 
 
-def test_a_fork_and_the_end_of_the_program(kv: SyncKvnodeClient, address: str) -> None:
+def test_forked_child_leaves_the_parents_lock_alone_and_exit_releases_locks(
+    kv: SyncKvnodeClient, address: str
+) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "error", "-W", "ignore::DeprecationWarning", "-c", FORKED, address],
         capture_output=True, text=True, check=False,

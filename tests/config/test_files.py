@@ -1,4 +1,4 @@
-"""Configuration files as people keep them, and Consul's as they are."""
+"""Configuration files in every format and encoding, including unmodified Consul files."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ def test_every_format_in_every_encoding(
     assert loaded.notices == ()
 
 
-def test_old_line_ends_hide_nothing(tmp_path: Path) -> None:
-    """Else the first comment would be the whole file."""
+def test_carriage_returns_end_lines(tmp_path: Path) -> None:
+    """Otherwise the first comment would extend over the whole file."""
     text = "# mine\n" + HCL.replace("\r\n", "\n")
     assert read(tmp_path / "c.hcl", text.replace("\n", "\r")).config.http_port == 8600
 
 
-def test_what_a_template_did_not_fill_in_is_not_set(tmp_path: Path) -> None:
+def test_null_values_and_empty_files_set_nothing(tmp_path: Path) -> None:
     loaded = read(tmp_path / "c.json", '{"datacenter": null, "ports": {"http": null}, "acl": null}')
     assert (loaded.config.datacenter, loaded.notices) == ("dc1", ())
     assert events(read(tmp_path / "c.json", " \n")) == {
@@ -50,18 +50,18 @@ def test_what_a_template_did_not_fill_in_is_not_set(tmp_path: Path) -> None:
     }
 
 
-def test_the_format_may_be_said(tmp_path: Path) -> None:
+def test_config_format_overrides_the_extension(tmp_path: Path) -> None:
     assert read(tmp_path / "c.conf", HCL, "-config-format=hcl").config.http_port == 8600
     assert read(tmp_path / "c.conf", JSON).config.http_port == 8600, "it begins with a brace"
-    with pytest.raises(SettingError, match=r"c\.conf: cannot be read: its name ends in none of"):
+    with pytest.raises(SettingError, match=r"c\.conf: cannot be read: the extension is not"):
         read(tmp_path / "c.conf", HCL)
 
 
-def test_a_file_that_cannot_be_read_stops_the_start(tmp_path: Path) -> None:
-    """It may be the one that closes a door; one that is not there closes nothing."""
+def test_unreadable_file_is_a_startup_error(tmp_path: Path) -> None:
+    """An unreadable file might restrict access. A missing one is only reported."""
     for name, text, why in (
         ("c.hcl", "encrypt = oops", "line 1 column 11"),
-        ("c.json", '{\n // mine\n "a": 1}', "JSON has no comments.*line 2"),
+        ("c.json", '{\n // mine\n "a": 1}', "comments are not allowed in JSON.*line 2"),
         ("c.toml", "a = é".encode("latin-1"), "line 1 is neither UTF-8"),
     ):
         with pytest.raises(SettingError, match=f"{name}: cannot be read: .*{why}"):
@@ -78,7 +78,7 @@ def test_a_file_that_cannot_be_read_stops_the_start(tmp_path: Path) -> None:
     assert [notice.event for notice in missing.notices] == ["config_file_skipped"]
 
 
-def test_later_files_win_and_add_to_consuls_lists(tmp_path: Path) -> None:
+def test_later_files_win_and_lists_are_concatenated(tmp_path: Path) -> None:
     (tmp_path / "1.json").write_text(
         '{"retry_join": ["a"], "log_level": "debug", "datacenter": "x", "node_meta": {"a": "1"}}'
     )
@@ -88,10 +88,10 @@ def test_later_files_win_and_add_to_consuls_lists(tmp_path: Path) -> None:
     found = loaded.config
     assert (found.retry_join, found.log_level, found.datacenter) == (("a", "b"), "debug", "z")
     assert found.node_meta == ("a:1", "b:2")
-    assert "skipped, since no .toml, .json or .hcl: 3.yaml" in loaded.notices[0].detail
+    assert "skipped (not .toml, .json or .hcl): 3.yaml" in loaded.notices[0].detail
 
 
-def test_the_variable_of_consuls_image_is_read() -> None:
+def test_consul_local_config_is_read() -> None:
     local = '{"encrypt": "0123456789abcdef", "datacenter": "x"}'
     assert load([DIR], {"CONSUL_LOCAL_CONFIG": local}).config.peer_secret == "0123456789abcdef"
     with pytest.raises(SettingError, match="CONSUL_LOCAL_CONFIG: cannot be read"):
@@ -116,19 +116,19 @@ def settings_of(
         ({"server": False}, ("--dev",), False),
     ],
 )
-def test_an_agent_that_is_no_server_is_a_read_replica(
+def test_server_false_means_read_replica(
     members: dict[str, Any], flags: tuple[str, ...], replica: bool, tmp_path: Path
 ) -> None:
     config, noted = settings_of(members, tmp_path, *flags)
     assert (config.read_replica, noted) == (replica, {})
 
 
-def test_letter_case_of_members_does_not_count(tmp_path: Path) -> None:
+def test_keys_are_case_insensitive(tmp_path: Path) -> None:
     found, noted = settings_of({"Datacenter": "x", "Ports": {"HTTP": 80}}, tmp_path)
     assert (found.datacenter, found.http_port, noted) == ("x", 80, {})
 
 
-def test_what_is_so_anyway_is_no_news(tmp_path: Path) -> None:
+def test_keys_that_match_kvnodes_behaviour_are_ignored_silently(tmp_path: Path) -> None:
     members: dict[str, Any] = {
         "leave_on_terminate": False, "ports": {"grpc": -1}, "encrypt_verify_incoming": True,
         "acl": {"enabled": False}, "recursors": [], "alt_domain": "",
@@ -154,30 +154,30 @@ def test_what_is_so_anyway_is_no_news(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_the_particular_member_counts_whatever_stands_first(
+def test_more_specific_key_wins_regardless_of_order(
     members: dict[str, Any], verified: bool, tmp_path: Path
 ) -> None:
     files = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a")
     assert settings_of(members, tmp_path, *files)[0].tls_verify_clients is verified
 
 
-def test_pairs_of_a_file_are_taken_as_they_are(tmp_path: Path) -> None:
+def test_pairs_in_a_file_are_not_split(tmp_path: Path) -> None:
     assert settings_of({"node_meta": {"a": "b:1,c:2"}}, tmp_path)[0].node_meta == ("a:b:1,c:2",)
-    with pytest.raises(SettingError, match=r"node_meta in .*expected a list of texts"):
+    with pytest.raises(SettingError, match=r"node_meta in .*expected a list of strings"):
         settings_of({"node_meta": {"a": True}}, tmp_path)
 
 
-def test_an_object_that_is_given_twice_is_refused(tmp_path: Path) -> None:
+def test_repeated_block_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(SettingError, match=r"^ports in .*c\.hcl: given more than once"):
         read(tmp_path / "c.hcl", "ports { http = 1 }\nports { server = 2 }")
 
 
-def test_the_domain_of_consuls_dns_is_not_that_of_kubernetes(tmp_path: Path) -> None:
+def test_domain_consul_is_not_the_kubernetes_domain(tmp_path: Path) -> None:
     assert settings_of({"domain": "consul."}, tmp_path)[0].domain == "cluster.local"
     assert settings_of({"domain": "k8s.example"}, tmp_path)[0].domain == "k8s.example"
 
 
-def test_consuls_settings_of_dns_are_understood(tmp_path: Path) -> None:
+def test_consul_dns_settings_are_mapped(tmp_path: Path) -> None:
     members = {
         "domain": "lab.", "recursors": ["10.0.0.2"], "ports": {"dns": 53}, "addresses": {"dns": "10.0.0.1"},
         "dns_config": {"service_ttl": {"*": "5s", "web*": "1m"}, "node_ttl": "3s", "use_cache": True},
@@ -188,11 +188,11 @@ def test_consuls_settings_of_dns_are_understood(tmp_path: Path) -> None:
     assert (found.dns_node_ttl_s, found.dns_recursors, noted) == (3, ("10.0.0.2",), {})
     joining = {"domain": "k8s.example", "join_srv": "kvnode.default.svc"}
     assert settings_of(joining, tmp_path)[0].dns_domain == "consul"
-    with pytest.raises(SettingError, match="is no name:duration"):
+    with pytest.raises(SettingError, match="is not name:duration"):
         settings_of({"dns_service_ttl": ["web"]}, tmp_path)
 
 
-def test_a_node_that_asks_for_certificates_answers_no_dns_unless_told_to(tmp_path: Path) -> None:
+def test_client_certificates_disable_dns_by_default(tmp_path: Path) -> None:
     files = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a", "--tls-verify-clients")
     assert settings_of({}, tmp_path, *files)[0].dns_port == -1
     assert settings_of({}, tmp_path, *files, "--dns-port=53")[0].dns_port == 53
@@ -206,7 +206,7 @@ def test_a_node_that_asks_for_certificates_answers_no_dns_unless_told_to(tmp_pat
         ("c.hcl", "node_name = \u201cn1\u201d", "left double quotation mark, U\\+201C"),
     ],
 )
-def test_what_a_web_page_made_of_quotes_and_spaces_is_named(
+def test_typographic_quotes_and_spaces_are_named_in_the_error(
     name: str, text: str, odd: str, tmp_path: Path
 ) -> None:
     with pytest.raises(SettingError, match=odd):

@@ -1,4 +1,4 @@
-"""HCL means here what it means to Consul, whose own reader is asked where there is one."""
+"""The HCL parser accepts and rejects the same documents as Consul's."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kvnode.config.hcl import parse_hcl
 from tests.consul_clients.programs import find_consul
 
-READ: list[tuple[str, Any]] = [
+VALID: list[tuple[str, Any]] = [
     ("", {}),
     ("# nothing\n// at\n/* all\n*/", {}),
     ('node_name = "n1" datacenter = "b"', {"node_name": "n1", "datacenter": "b"}),
@@ -34,28 +34,28 @@ READ: list[tuple[str, Any]] = [
     ("verify_incoming = true\nverify_outgoing = false", {"verify_incoming": True, "verify_outgoing": False}),
     ("telemetry { disable_compat_1.9 = true }", {"telemetry": {"disable_compat_1.9": True}}),
 ]  # fmt: skip
-REFUSED = [
+INVALID = [
     ("datacenter = foo", "line 1 column 14"),
     ('datacenter: "x"', "line 1 column 11"),
-    ('datacenter "x"', "= or { must follow datacenter"),
+    ('datacenter "x"', "expected = or { after datacenter"),
     ('a = 1\nretry_join = ["a" "b"]', "line 2 column 19"),
     ('datacenter = "a\nb"', "not closed on its line"),
-    ("ports { http = 1", "a name was expected"),
+    ("ports { http = 1", "expected a name"),
     ("/* a", "a comment is not closed"),
     ("a = <<EOF\nb", "not closed by a line"),
-    ('a = "\\q"', "no escape"),
-    ("= 1", "a name was expected"),
-    ("}", "a name was expected"),
+    ('a = "\\q"', "not a valid escape"),
+    ("= 1", "expected a name"),
+    ("}", "expected a name"),
 ]
 
 
-@pytest.mark.parametrize(("text", "members"), READ)
-def test_what_consul_reads_is_read(text: str, members: dict[str, Any]) -> None:
+@pytest.mark.parametrize(("text", "members"), VALID)
+def test_valid_hcl_is_parsed(text: str, members: dict[str, Any]) -> None:
     assert parse_hcl(text) == members
 
 
-@pytest.mark.parametrize(("text", "why"), REFUSED)
-def test_what_is_no_hcl_is_refused_by_its_place(text: str, why: str) -> None:
+@pytest.mark.parametrize(("text", "why"), INVALID)
+def test_invalid_hcl_is_rejected_with_its_position(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=r"line \d column") as caught:
         parse_hcl(text)
     assert why in str(caught.value)
@@ -63,33 +63,36 @@ def test_what_is_no_hcl_is_refused_by_its_place(text: str, why: str) -> None:
 
 @pytest.mark.slow
 def test_consul_agrees(tmp_path: Path) -> None:
-    """A syntax error names a place (``At 1:14``); what comes later is about meaning."""
+    """Consul's syntax errors name a position (``At 1:14``). Its other errors are about the settings."""
     consul = find_consul()
-    for text in (*(text for text, _ in READ), *(text for text, _ in REFUSED)):
+    for text in (*(text for text, _ in VALID), *(text for text, _ in INVALID)):
         file = tmp_path / "c.hcl"
         file.write_bytes(text.encode())
-        said = subprocess.run(
+        result = subprocess.run(
             [consul, "validate", file], capture_output=True, text=True, check=False
         )
-        refused = " At " in said.stdout + said.stderr or "parse error" in said.stdout + said.stderr
-        assert refused == (text in dict(REFUSED)), (text, said.stdout, said.stderr)
+        rejected = (
+            " At " in result.stdout + result.stderr
+            or "parse error" in result.stdout + result.stderr
+        )
+        assert rejected == (text in dict(INVALID)), (text, result.stdout, result.stderr)
 
 
 @given(st.text(alphabet='ab="{}[],\n\\$<E0 #/*-.', max_size=60))
-def test_any_text_is_read_or_refused(text: str) -> None:
+def test_any_input_is_parsed_or_raises_value_error(text: str) -> None:
     try:
         parse_hcl(text)
     except ValueError:
         return
 
 
-def test_a_long_text_that_is_not_closed_costs_little() -> None:
+def test_long_unterminated_string_does_not_backtrack() -> None:
     with pytest.raises(ValueError, match="not closed"):
         parse_hcl('a = "' + "${x}" * 50_000)
 
 
-def test_a_block_takes_few_calls() -> None:
-    """A policy may have thousands, and is read in one turn of the loop."""
+def test_parsing_a_block_takes_few_function_calls() -> None:
+    """An ACL policy may have thousands of blocks, and is parsed in one event-loop iteration."""
     with cProfile.Profile() as profile:
         members = parse_hcl('key "a" {\n  policy = "read"\n}\n' * 100)
     assert len(members["key"]) == 100

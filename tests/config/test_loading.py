@@ -1,4 +1,4 @@
-"""Settings: one declaration each, four sources, Consul's spellings."""
+"""Loading settings from flags, variables and files, in kvnode's and Consul's spelling."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def config(*argv: str, **environ: str) -> Config:
 
 
 def sample(name: str) -> tuple[Any, str]:
-    """A value other than the default, that fits with all other defaults, and its text."""
+    """Return a non-default value that is compatible with all other defaults, and its string form."""
     setting = SETTINGS[name]
     fitting = {"tick_ms": 25, "heartbeat_ms": 150, "election_timeout_ms": 2000}
     match setting.kind:
@@ -57,12 +57,11 @@ NEEDS = {
     "tls_key_file": ("--tls-cert-file=c", "--tls-ca-file=a"),
     "tls_verify_clients": ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a"),
 }
-"""What cannot be given alone."""
+"""The additional flags that a setting requires."""
 
 
 @pytest.mark.parametrize("name", NOT_FILES)
-def test_every_setting_is_a_flag_a_variable_and_a_member(name: str, tmp_path: Path) -> None:
-    """One declaration gives all three, so none can be forgotten."""
+def test_every_setting_is_a_flag_a_variable_and_a_file_key(name: str, tmp_path: Path) -> None:
     setting = SETTINGS[name]
     value, text = sample(name)
     others = () if name == "data_dir" else DIR
@@ -89,7 +88,7 @@ def test_flags_win_over_variables_over_files_over_defaults(tmp_path: Path) -> No
 
 
 def test_the_consul_statefulset_manifest_is_understood(tmp_path: Path) -> None:
-    """Nothing but the image changes."""
+    """A Consul StatefulSet works after changing only its image."""
     argv = [
         "-server",
         "-bootstrap-expect=3",
@@ -115,8 +114,7 @@ def test_the_consul_statefulset_manifest_is_understood(tmp_path: Path) -> None:
     assert [notice.event for notice in loaded.notices] == ["config_file_skipped"]
 
 
-def test_consuls_suite_members_are_understood(tmp_path: Path) -> None:
-    """What the client suites write into their configuration file."""
+def test_configuration_of_consuls_client_test_suites_is_understood(tmp_path: Path) -> None:
     file = tmp_path / "config.json"
     document = {
         "node_name": "n1", "node_id": "ADF4238A-882B-9DDC-4A9D-5B6758E4159E",
@@ -140,7 +138,7 @@ def test_consuls_suite_members_are_understood(tmp_path: Path) -> None:
     assert (found.value_bytes_max, found.txn_bytes_max) == (1000, 2000)
     ignored = {notice.detail.split()[0] for notice in loaded.notices}
     assert "an_unknown_one" in ignored
-    assert found.acl_enabled, "somebody who asked for access rules gets them"
+    assert found.acl_enabled, "acl.enabled must take effect"
     assert found.acl_initial_management == "x"
     assert found.dns_port == 5
     assert found.node_meta == ("a:b",)
@@ -156,7 +154,7 @@ def test_dev_is_a_cluster_of_one_on_loopback() -> None:
 
 
 def test_a_config_folder_is_read_file_by_file(tmp_path: Path) -> None:
-    """A manifest may mount a claim where -config-file points."""
+    """A manifest may mount a volume at the path of -config-file."""
     (tmp_path / "1.json").write_text('{"datacenter": "a", "log_level": "debug"}')
     (tmp_path / "2.toml").write_text('datacenter = "b"')
     (tmp_path / "note.txt").write_text("not ours")
@@ -171,7 +169,7 @@ def test_a_config_folder_is_read_file_by_file(tmp_path: Path) -> None:
         (["--http-port=x"], "--http-port: 'x'"),
         (["--http-port=70000"], "--http-port: 70000 is above"),
         (["-server-port=-1"], "-server-port: -1 is below"),
-        (["--log-level=loud"], "--log-level: 'loud' is none of"),
+        (["--log-level=loud"], "--log-level: 'loud' is not one of"),
         (["--leader-wait-s=nan"], "--leader-wait-s: 'nan'"),
         (["--leader-wait-s=1e999"], "--leader-wait-s: inf s is above"),
         (["--tick-ms=1e999"], "--tick-ms: inf ms is above"),
@@ -179,40 +177,40 @@ def test_a_config_folder_is_read_file_by_file(tmp_path: Path) -> None:
         (["--ui=perhaps"], "--ui: 'perhaps'"),
         (["--htp-port=1"], "--htp-port: no such flag; did you mean --http-port?"),
         (["stray"], "'stray': expected a flag"),
-        (["--http-port"], "--http-port: a value must follow"),
-        (["--no-data-dir"], "--no-data-dir: only switches"),
+        (["--http-port"], "--http-port: requires a value"),
+        (["--no-data-dir"], "--no-data-dir: only boolean flags"),
         (["--heartbeat-ms=75"], "--heartbeat-ms: 75 is not a multiple"),
         (["--election-timeout-ms=200"], "--election-timeout-ms: 200 is less than three times"),
-        (["--bootstrap", "--bootstrap-expect=3"], "--bootstrap: founds"),
-        (["--peer-port=8500"], "--peer-port: 8500 is the HTTP port"),
+        (["--bootstrap", "--bootstrap-expect=3"], "--bootstrap: creates a single-node"),
+        (["--peer-port=8500"], "--peer-port: 8500 is also the HTTP port"),
     ],
 )
-def test_a_bad_value_is_refused_by_name(argv: list[str], begins: str) -> None:
+def test_invalid_value_error_names_the_flag(argv: list[str], begins: str) -> None:
     with pytest.raises(SettingError) as caught:
         config(*argv)
     assert str(caught.value).startswith(begins)
 
 
-def test_a_bad_variable_is_refused_by_its_own_name() -> None:
+def test_invalid_variable_error_names_the_variable() -> None:
     with pytest.raises(SettingError, match=r"^KVNODE_HTTP_PORT: 'many'"):
         config(KVNODE_HTTP_PORT="many")
 
 
 def test_the_data_directory_must_be_given() -> None:
-    """A default would be another directory whenever the process starts elsewhere: empty data."""
+    """A relative default would start the node with empty data in another working directory."""
     with pytest.raises(SettingError, match=r"^--data-dir"):
         load([], {})
 
 
 @pytest.mark.parametrize("content", ["{", "[1]", '"x"', "\x00", '{"a":' * 100_000])
-def test_a_broken_file_is_refused_by_its_name(content: str, tmp_path: Path) -> None:
+def test_invalid_file_error_names_the_file(content: str, tmp_path: Path) -> None:
     file = tmp_path / "c.json"
     file.write_text(content)
     with pytest.raises(SettingError, match=str(file)):
         config(f"--config-file={file}")
 
 
-def test_kubernetes_service_links_are_no_settings() -> None:
+def test_kubernetes_service_links_are_ignored() -> None:
     """A Service called kvnode-http puts KVNODE_HTTP_PORT=tcp://… into every pod."""
     links = {
         "KVNODE_HTTP_PORT": "tcp://10.0.0.1:8500",
@@ -232,28 +230,28 @@ def test_a_misspelt_variable_is_reported() -> None:
     assert [notice.event for notice in loaded.notices] == ["variable_ignored"]
 
 
-def test_a_variable_in_small_letters_is_reported() -> None:
+def test_lower_case_variable_is_reported() -> None:
     loaded = load(DIR, {"Kvnode_Http_Port": "80", "kvnode_home": "x"})
     assert loaded.config.http_port == 8500
     assert [notice.detail for notice in loaded.notices] == [
-        "Kvnode_Http_Port is written in capitals"
+        "Kvnode_Http_Port must be in upper case"
     ]
 
 
-def test_a_byte_order_mark_before_the_first_variable_is_taken_off() -> None:
+def test_byte_order_mark_before_the_first_variable_is_stripped() -> None:
     assert load(DIR, {"\ufeffKVNODE_NODE_NAME": "n1"}).config.node_name == "n1"
 
 
-def test_a_comment_behind_a_value_is_reported() -> None:
-    """Docker and systemd take it for a part of the value; a path or a secret may have such a sign."""
+def test_comment_after_a_value_is_reported() -> None:
+    """Docker and systemd treat it as part of the value. A secret may legitimately contain #."""
     given = {"KVNODE_NODE_NAME": "n1 # mine", "KVNODE_PEER_SECRET": "correct horse #1 battery"}
     loaded = load(DIR, given)
     assert loaded.config.node_name == "n1 # mine"
     assert [notice.event for notice in loaded.notices] == ["variable_doubted"]
 
 
-def test_a_variable_in_a_code_page_is_refused_with_the_reason() -> None:
-    with pytest.raises(SettingError, match=r"KVNODE_NODE_NAME: .* is no UTF-8 text"):
+def test_non_utf8_variable_is_rejected() -> None:
+    with pytest.raises(SettingError, match=r"KVNODE_NODE_NAME: .* is not valid UTF-8"):
         load(DIR, {"KVNODE_NODE_NAME": "m\udcfcller"})
 
 
@@ -273,8 +271,8 @@ def test_values_may_carry_units(flag: str, name: str, value: float) -> None:
     assert getattr(config(flag), name) == value
 
 
-def test_a_path_may_begin_at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A shell leaves the ~ of --data-dir=~/data alone. Data that lie in a folder called ~ are found."""
+def test_tilde_in_a_path_is_expanded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A shell does not expand --data-dir=~/data. An existing directory called ~ takes precedence."""
     monkeypatch.setenv("HOME", "/somebody")
     monkeypatch.chdir(tmp_path)
     assert load(("--data-dir=~/data",), {}).config.data_dir == "/somebody/data"
@@ -288,7 +286,7 @@ def test_switches_can_be_turned_off() -> None:
     assert config("-ui").ui is True
 
 
-def test_consuls_flags_without_meaning_here_are_taken_with_their_values() -> None:
+def test_ignored_consul_flags_consume_their_values() -> None:
     loaded = load((*DIR, "-grpc-port", "53", "-raft-protocol=3", "-syslog", "-log-json"), {})
     assert [notice.detail.split()[0] for notice in loaded.notices] == [
         "-grpc-port",
@@ -298,8 +296,8 @@ def test_consuls_flags_without_meaning_here_are_taken_with_their_values() -> Non
     assert loaded.config.log_format == "json"
 
 
-def test_consuls_tls_members_are_understood(tmp_path: Path) -> None:
-    """Both of its spellings, and what it calls the gossip key."""
+def test_consul_tls_keys_are_mapped(tmp_path: Path) -> None:
+    """This covers Consul's old and new layouts, and its gossip key."""
     file = tmp_path / "consul.json"
     old = {"cert_file": "c", "key_file": "k", "ca_file": "a"}
     rules = {"verify_incoming": True, "verify_outgoing": True}
@@ -324,13 +322,13 @@ def test_consuls_tls_members_are_understood(tmp_path: Path) -> None:
     [
         ({"http": -1, "https": 8501}, 8501, False),
         ({"https": 8501, "http": -1}, 8501, False),
-        ({"https": 8501}, 8500, True),  # nobody answers at 8501
+        ({"https": 8501}, 8500, True),  # nothing listens on 8501
         ({"http": 80, "https": 8501}, 80, True),
         ({"http": -1, "https": -1}, -1, False),
         ({"http": -1}, -1, False),
     ],
 )
-def test_consuls_https_port_is_ours_when_http_is_off(
+def test_ports_https_is_used_when_http_is_disabled(
     ports: dict[str, int], port: int, noted: bool, tmp_path: Path
 ) -> None:
     file = tmp_path / "consul.json"
@@ -339,7 +337,7 @@ def test_consuls_https_port_is_ours_when_http_is_off(
     assert (loaded.config.http_port, bool(loaded.notices)) == (port, noted)
 
 
-def test_a_secret_is_shown_nowhere(tmp_path: Path) -> None:
+def test_secret_is_not_in_repr_or_errors(tmp_path: Path) -> None:
     assert "hunter2" not in repr(config("-encrypt=hunter2"))
     file = tmp_path / "c.json"
     file.write_text('{"encrypt": ["hunter2"]}')
@@ -361,7 +359,7 @@ def test_a_secret_is_shown_nowhere(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_half_of_tls_is_refused(flags: tuple[str, ...], missing: str) -> None:
+def test_incomplete_tls_settings_are_rejected(flags: tuple[str, ...], missing: str) -> None:
     with pytest.raises(SettingError) as error:
         config(*flags)
     assert str(error.value).startswith(missing)
@@ -374,12 +372,9 @@ def test_cloud_joins_are_reported_not_dialled() -> None:
     assert [notice.event for notice in loaded.notices] == ["join_ignored"]
 
 
-def test_the_page_of_settings_is_current() -> None:
-    """Undocumented settings fail the build."""
+def test_settings_page_is_current() -> None:
     stored = (REPOSITORY / "docs/reference/settings.md").read_text()
-    assert stored == markdown(), (
-        "run: python -m kvnode.config.documentation > docs/reference/settings.md"
-    )
+    assert stored == markdown(), "run: make docs"
 
 
 def test_the_help_names_every_flag() -> None:

@@ -416,7 +416,7 @@ def test_a_backup_to_s3_is_tried_and_begins_another_cluster(namespace: Namespace
 
     until(lambda: written() >= 100, 60, "keys to save")
     saved = written()
-    assert "keys are the same" in job_of(namespace, f"{SET}-backup", "save")
+    assert "keys match" in job_of(namespace, f"{SET}-backup", "save")
     assert len(list((bucket / "kv").glob("*.snap"))) == 1
     count, failed, slowest = writer.stop()
     print(f"backup to S3: {saved} of {count} before it, {failed} failed, longest {slowest:.2f} s")

@@ -1,4 +1,4 @@
-"""Files as people keep and save them: the same keys from every form, encoding and line end."""
+"""Every file format, encoding and line ending yields the same keys."""
 
 from __future__ import annotations
 
@@ -78,14 +78,14 @@ def test_every_encoding_and_line_end_gives_the_same_keys(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in FILES if name != ".env"])
-def test_the_content_alone_says_what_it_is(name: str) -> None:
+def test_format_is_detected_from_the_content(name: str) -> None:
     text, wanted = FILES[name]
     if name == "app.properties":
         text = text.replace(" : ", " = ").replace("\\u00fc", "ü").replace("! old", "# old")
     assert values(read(text.encode())) == wanted
 
 
-def test_an_unnamed_file_of_variables() -> None:
+def test_unnamed_env_file_is_accepted_only_if_unambiguous() -> None:
     assert values(read(b"A=1\nB=two # 2\nC='3 4'\n")) == {"A": b"1", "B": b"two", "C": b"3 4"}
     with pytest.raises(ValueError, match="could be ini or properties or env"):
         read(b"A=C\\:x\n")
@@ -100,7 +100,7 @@ ODD = {
     "[s]/k:": b"8", "#n": b"9",
 }  # fmt: skip
 SLASHES = {"a/b/c", "a/b/d", "a/b", "folder/", "x//y", "[s]/k:"}
-REFUSED = {
+UNSUPPORTED = {
     Form.consul: set(), Form.yaml: set(),
     Form.json: {"bytes"}, Form.toml: {"bytes"}, Form.properties: {"bytes"},
     Form.ini: {"bytes", "lines", "windows", "folder/", "=", "[s]/k:", "#n"},
@@ -111,10 +111,10 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("form", Form)
-def test_a_key_comes_back_as_it_was_or_is_refused_by_name(form: Form) -> None:
+def test_key_round_trips_or_is_rejected_by_name(form: Form) -> None:
     odd = {key: Item(key, value) for key, value in ODD.items()}
-    for key in REFUSED[form]:
-        with pytest.raises(ValueError, match=re.escape(f"cannot hold {key};")):
+    for key in UNSUPPORTED[form]:
+        with pytest.raises(ValueError, match=re.escape(f"cannot represent {key};")):
             write([odd.pop(key)], form, "app")
     for item in odd.values():
         assert read(write([item], form, "app"), form=form) == [item]
@@ -124,53 +124,57 @@ def test_a_key_comes_back_as_it_was_or_is_refused_by_name(form: Form) -> None:
 @pytest.mark.parametrize(
     ("name", "text", "why"),
     [
-        ("a.env", "A=1\nB=${A}/x\n", "line 2: B refers to something else"),
+        ("a.env", "A=1\nB=${A}/x\n", "line 2: B contains a .* reference"),
         ("a.env", "A=1\nsecret\n", "line 2 is not NAME=value"),
         ("a.env", "A='1\n2'\n\n# B\nsecret\n", "line 5 is not NAME=value"),
-        ("a.env", 'A="secret\nB=1\n', "line 1: A has a quote that is not closed"),
-        ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3: a is in it twice"),
+        ("a.env", 'A="secret\nB=1\n', "line 1: A has an unterminated quote"),
+        ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3: a appears twice"),
         ("a.yaml", "a:\n\tb: secret\n", "line 2: "),
         ("a.yaml", "a:\n", "a has no value"),
         ("a.yaml", "a: {}\n", "a is empty"),
         ("a.yaml", "a: &x [*x]\n", "contains itself"),
         ("a.yaml", "a: !vault secret\n", "could not determine a constructor"),
-        ("a.yaml", "a: 1\n---\nb: 2\n", "there are 2 documents"),
-        ("a.yaml", "just text", "there are no names in it"),
+        ("a.yaml", "a: 1\n---\nb: 2\n", "expected one YAML document, found 2"),
+        ("a.yaml", "just text", "expected a mapping"),
         ("a.yaml", "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\n", "Pod web is neither"),
-        ("a.yaml", "apiVersion: v1\nkind: ConfigMap\ndata: [secret]\n", "data is no object"),
-        ("a.yaml", "apiVersion: v1\nkind: ConfigMap\ndata: {~: secret}\n", "data is no object"),
-        ("a.yaml", "apiVersion: v1\nkind: Pod\nmetadata: secret\n", "metadata is no object"),
-        ("a.yaml", "apiVersion: v1\nkind: List\nitems: [secret]\n", "one of items is no object"),
-        ("a.yaml", "apiVersion: v1\nkind: List\nitems: secret\n", "items is no list"),
-        ("a.json", '{"b": 0, "a": 1, "a": 2}', "a is in it twice"),
-        ("a.json", '{"a": "\\ud800"}', "a: the value is no Unicode text"),
+        ("a.yaml", "apiVersion: v1\nkind: ConfigMap\ndata: [secret]\n", "data is not an object"),
+        ("a.yaml", "apiVersion: v1\nkind: ConfigMap\ndata: {~: secret}\n", "data is not an object"),
+        ("a.yaml", "apiVersion: v1\nkind: Pod\nmetadata: secret\n", "metadata is not an object"),
+        (
+            "a.yaml",
+            "apiVersion: v1\nkind: List\nitems: [secret]\n",
+            "one of items is not an object",
+        ),
+        ("a.yaml", "apiVersion: v1\nkind: List\nitems: secret\n", "items is not a list"),
+        ("a.json", '{"b": 0, "a": 1, "a": 2}', "a appears twice"),
+        ("a.json", '{"a": "\\ud800"}', "a: the value is not valid Unicode"),
         ("a.json", '{"a": null}', "a has no value"),
-        ("a.ini", "[a]\nb = 1\nb = 2\n", "line 3: b is in it twice"),
-        ("a.ini", "[a]\nsecret\n", "line 2 is no name = value"),
-        ("a.properties", "secret\n", "line 1 has no name"),
+        ("a.ini", "[a]\nb = 1\nb = 2\n", "line 3: b appears twice"),
+        ("a.ini", "[a]\nsecret\n", "line 2 is not name = value"),
+        ("a.properties", "secret\n", "line 1 is not a name followed by"),
         ("a.toml", "a = \n", "line 1"),
         ("a.toml", f"a = {'[' * 5000}", "nested too deeply"),
         ("a.json", '{"a":' * 5000, "exceeded max depth"),
         ("a.yaml", "[" * 5000 + "]" * 5000, "nesting depth|nested too deeply"),
-        ("a.env", " \n", "it is empty"),
+        ("a.env", " \n", "the input is empty"),
         ("", "app:\n\tport: 80\n", "line 2: "),
-        ("", "some words\n", "none of the known forms"),
+        ("", "some words\n", "unrecognized format"),
     ],
 )
-def test_what_is_ambiguous_or_broken_is_named_and_not_shown(name: str, text: str, why: str) -> None:
+def test_invalid_input_is_reported_without_its_values(name: str, text: str, why: str) -> None:
     with pytest.raises(ValueError, match=why) as raised:
         read(text.encode(), name)
     assert "secret" not in str(raised.value)
 
 
-def test_references_within_yaml_have_an_end() -> None:
+def test_yaml_alias_expansion_is_limited() -> None:
     lines = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 9)]
     with pytest.raises(ValueError, match="YAML aliases repeat"):
         read("\n".join(lines).encode(), "a.yaml")
 
 
-def test_lists_and_plain_words_of_trees() -> None:
+def test_lists_are_indexed_and_scalars_stay_literal() -> None:
     text = b"on: yes\nhosts: [a, b]\nbase: &b {x: 1_0}\nmore: {<<: *b, y: 12:30, x: 2024-01-01}\n"
     assert values(read(text, "a.yaml")) == {
         "on": b"yes", "hosts/0": b"a", "hosts/1": b"b", "base/x": b"1_0", "more/x": b"2024-01-01",
@@ -186,7 +190,7 @@ def test_lists_and_plain_words_of_trees() -> None:
 # -- folders
 
 
-def test_a_folder_is_read_by_its_files(tmp_path: Path) -> None:
+def test_directory_is_read_without_following_outside_links(tmp_path: Path) -> None:
     (tmp_path / "db").mkdir()
     (tmp_path / "db" / "host").write_bytes(b"db.local\r\n")
     (tmp_path / ".hidden").write_bytes(b"\xff")
@@ -205,12 +209,12 @@ def test_a_folder_is_read_by_its_files(tmp_path: Path) -> None:
         (DATA, ".git"),
     ):
         (tmp_path / name).symlink_to(target)
-        with pytest.raises(ValueError, match=f"{name}: a link"):
+        with pytest.raises(ValueError, match=f"{name}: the link"):
             read_folder(tmp_path)
         (tmp_path / name).unlink()
 
 
-def test_no_key_leaves_the_folder() -> None:
+def test_keys_cannot_escape_the_directory() -> None:
     assert file_names([Item("a/b", b"1"), Item("a/", b""), Item("", b"")]) == {"a/b": b"1"}
     for key in (
         "../x",
@@ -226,11 +230,11 @@ def test_no_key_leaves_the_folder() -> None:
     ):
         with pytest.raises(ValueError, match="cannot be a file"):
             file_names([Item(key, b"1")])
-    with pytest.raises(ValueError, match="'a' is one, and no folder"):
+    with pytest.raises(ValueError, match="'a' is a file, not a directory"):
         file_names([Item("a", b"1"), Item("a/b", b"1")])
 
 
-def test_all_files_of_a_folder_change_in_one_step(tmp_path: Path) -> None:
+def test_directory_is_replaced_atomically(tmp_path: Path) -> None:
     first = {"db/host": b"one", "name": b"x", "gone/a": b"1"}
     assert write_folder(tmp_path, first)
     assert not write_folder(tmp_path, first)
@@ -244,18 +248,18 @@ def test_all_files_of_a_folder_change_in_one_step(tmp_path: Path) -> None:
         "db", "new", "mine",
     }  # fmt: skip
     assert (tmp_path / "db" / "port").read_bytes() == b"2"
-    with pytest.raises(ValueError, match="mine is there already"):
+    with pytest.raises(ValueError, match="mine already exists"):
         write_folder(tmp_path, {"mine": b"", "new": b"other"})
     assert values(read_folder(tmp_path)) == second
-    (tmp_path / "new").unlink()  # as if it had been ended in between
+    (tmp_path / "new").unlink()  # as after an interrupted write
     assert not write_folder(tmp_path, second)
     assert (tmp_path / "new").read_bytes() == b""
 
 
-def test_what_cannot_be_written_leaves_nothing_behind(
+def test_failed_write_leaves_no_partial_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else every further try would fill the disk a little more."""
+    """Otherwise every retry would use more disk space."""
     assert write_folder(tmp_path, {"a": b"1"})
     before = sorted(tmp_path.iterdir())
 

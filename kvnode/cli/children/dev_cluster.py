@@ -1,12 +1,13 @@
-"""A whole cluster on this machine: one process per node, started, watched and ended together.
+"""The supervisor of ``kvnode dev``, which starts, monitors and stops one process per node.
 
-The directory's lock file is held for the supervisor's life. It is what tells a running cluster from a
-crashed one: whoever can take the lock knows that nobody runs there, and whoever cannot may trust the
-process id in the state file, since only the holder writes it. So nothing is ever ended that was not
-started here, not even after process ids were used again.
+The supervisor holds the directory's lock file for its whole life, which distinguishes a running cluster
+from a crashed one. If the lock can be acquired, nothing is running. Otherwise the process ID in the
+state file can be trusted, because only the lock holder writes it. An unrelated process is therefore
+never signalled, even if process IDs were reused.
 
-A node with a file ``NAME.down`` beside its data is not to run. ``kvnode dev stop`` and ``start`` create and
-remove the file, and wake the supervisor, which does the rest. When a node has ended, the file says how.
+A file ``NAME.down`` next to a node's data keeps that node stopped. ``kvnode dev stop`` and ``start``
+create and remove the file, and wake the supervisor, which acts on it. When a node exits, the supervisor
+writes its exit status into the file.
 """
 
 from __future__ import annotations
@@ -30,38 +31,38 @@ from kvnode.errors import KvnodeError
 _LOOPBACK = "127.0.0.1"
 _TLS_DAYS = 3650
 _STOP_S = 30.0
-"""How long nodes may take to stop before they are killed: above the agent's own ``--shutdown-s``."""
+"""How long nodes have to stop before they are killed. It is above the agent's ``--shutdown-s``."""
 _WAKE = signal.SIGCONT
-"""Does nothing to a supervisor of an older version."""
+"""Wakes the supervisor. SIGCONT is harmless to a supervisor of an older version."""
 
 
 class AlreadyRunning(KvnodeError):
-    """Another supervisor holds the directory."""
+    """Another supervisor has locked the directory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """Describes the cluster to run."""
+    """The configuration of a development cluster."""
 
     nodes: int
     """At least 1."""
     data_dir: Path
     http_port: int
-    """Node *i* has ``http_port + i``."""
+    """The port of node 0. Node *i* uses ``http_port + i``."""
     peer_port: int
     tls: bool = False
-    """Certificates of a throw-away authority, and a peer secret, in ``tls_dir``."""
+    """Whether to use TLS and a peer secret, with a generated CA in ``tls_dir``."""
     agent_flags: tuple[str, ...] = ()
-    """Further flags for every node, passed on unchanged."""
+    """Additional flags that every node gets unchanged."""
 
     @property
     def tls_dir(self) -> Path:
-        """Directory of the authority, the nodes' certificate and the secret."""
+        """The directory with the CA, the nodes' certificate and the peer secret."""
         return self.data_dir / "tls"
 
     @property
     def ca_file(self) -> str:
-        """What clients need; empty without TLS."""
+        """The CA certificate for clients, or empty without TLS."""
         return str(self.tls_dir / "ca.crt") if self.tls else ""
 
 
@@ -70,7 +71,7 @@ class State:
     """A running cluster, as the state file describes it."""
 
     pid: int
-    """Process id of the supervisor."""
+    """The process ID of the supervisor."""
     names: Sequence[str]
     urls: Sequence[str]
     ca_file: str = ""
@@ -102,7 +103,8 @@ def agent_argv(plan: Plan, ordinal: int) -> list[str]:
         f"--advertise={_LOOPBACK}",
         f"--http-port={plan.http_port + ordinal}",
         f"--peer-port={plan.peer_port + ordinal}",
-        "--dns-port=-1",  # a second cluster's HTTP port may be there; the user's own flags come last
+        # it could collide with a second cluster's HTTP port; the user's flags can override this
+        "--dns-port=-1",
         f"--bootstrap-expect={plan.nodes}",
         *joins,
         *(_tls_flags(plan) if plan.tls else ()),
@@ -120,10 +122,10 @@ def _tls_flags(plan: Plan) -> list[str]:
 
 
 def make_certificates(plan: Plan) -> None:
-    """Make authority, certificate and secret, unless they are there.
+    """Create the CA, the certificate and the peer secret, unless they exist.
 
     Raises:
-        OSError: They cannot be written.
+        OSError: A file cannot be written.
     """
     from kvnode.tls.authority import make_ca, make_certificate, make_secret, write_file
 
@@ -145,29 +147,29 @@ def make_certificates(plan: Plan) -> None:
 
 
 def running(data_dir: Path) -> State | None:
-    """Return what runs on a directory, or None when nothing does."""
+    """Return the state of the cluster that is running on a directory, or None."""
     try:
         with _lock_file(data_dir, "r") as file:
-            if _take(file):
+            if _try_lock(file):
                 return None
             return State(**json.loads(_state_path(data_dir).read_text()))
     except FileNotFoundError:
         return None
     except ValueError:
-        return None  # written at this very moment: the supervisor is only starting
+        return None  # the supervisor is still starting and writing the file
 
 
 @contextmanager
 def holding(plan: Plan) -> Iterator[None]:
-    """Hold the directory and describe what runs there.
+    """Lock the directory and write the state file for the duration of the block.
 
     Raises:
-        AlreadyRunning: Another supervisor does.
+        AlreadyRunning: Another supervisor holds the lock.
     """
     plan.data_dir.mkdir(parents=True, exist_ok=True)
     with _lock_file(plan.data_dir, "a") as file:
-        if not _take(file):
-            raise AlreadyRunning(f"a cluster is running on {plan.data_dir} already")
+        if not _try_lock(file):
+            raise AlreadyRunning(f"a cluster is already running on {plan.data_dir}")
         names = [f"kvnode-{i}" for i in range(plan.nodes)]
         state = State(pid=os.getpid(), names=names, urls=urls(plan), ca_file=plan.ca_file)
         fresh = _state_path(plan.data_dir).with_suffix(".new")
@@ -183,13 +185,13 @@ def _lock_file(data_dir: Path, mode: str) -> IO[str]:
     return (data_dir / "dev.lock").open(mode)
 
 
-def _take(file: IO[str]) -> bool:
+def _try_lock(file: IO[str]) -> bool:
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
     except OSError as error:
-        why = "the file system has no locks; give a --data-dir on another one"
+        why = "the file system does not support locks; use a --data-dir on another one"
         raise OSError(error.errno, why, file.name) from error
     return True
 
@@ -204,51 +206,51 @@ def _state_path(data_dir: Path) -> Path:
 async def supervise(
     plan: Plan, report: Callable[[str], None], ready: Callable[[], None], *, to_files: bool
 ) -> int:
-    """Run the nodes until a signal, or until all have ended by themselves.
+    """Run the nodes until a signal arrives or all of them have exited.
 
     Args:
-        plan: What to run.
-        report: Called with a sentence about each event.
-        ready: Called once all processes were started.
-        to_files: Each node's output goes to ``DIR/NAME.log`` rather than to this process's own.
+        plan: The cluster to run.
+        report: Called with a message for each event.
+        ready: Called once all processes have been started.
+        to_files: Write each node's output to ``DIR/NAME.log`` instead of this process's streams.
 
     Returns:
-        0 after a signal when all stopped cleanly, else 1.
+        0 if all nodes stopped cleanly, and otherwise 1.
     """
-    stop, news = asyncio.Event(), asyncio.Event()
+    stop, changed = asyncio.Event(), asyncio.Event()
 
     def end() -> None:
         stop.set()
-        news.set()
+        changed.set()
 
     loop = asyncio.get_running_loop()
-    handlers = {signal.SIGINT: end, signal.SIGTERM: end, _WAKE: news.set}
+    handlers = {signal.SIGINT: end, signal.SIGTERM: end, _WAKE: changed.set}
     for number, handler in handlers.items():
         loop.add_signal_handler(number, handler)
     nodes: list[_Node] = []
     try:
         for ordinal in range(plan.nodes):
-            node = _Node(plan, ordinal, news, report, to_files=to_files)
+            node = _Node(plan, ordinal, changed, report, to_files=to_files)
             node.down_file.unlink(missing_ok=True)
             await node.start()
-            nodes.append(node)  # at once: if a later start fails, this one must be stopped
+            nodes.append(node)  # immediately, so that it is stopped if a later start fails
         ready()
-        await _watch(nodes, stop, news, report)
+        await _watch(nodes, stop, changed, report)
     finally:
-        # Also when a start failed or this task was cancelled: no node is left behind.
-        clean = await _end(nodes, report)
+        # Stop the nodes even if a start failed or this task was cancelled.
+        clean = await _stop_all(nodes, report)
         for number in handlers:
             loop.remove_signal_handler(number)
     return 0 if clean and not any(node.failed for node in nodes) else 1
 
 
 def down_file(data_dir: Path, name: str) -> Path:
-    """Return the file that keeps a node from running."""
+    """Return the path of the marker file that keeps a node stopped."""
     return data_dir / f"{name}.down"
 
 
 def wake(state: State) -> None:
-    """Tell the supervisor that such a file has come or gone."""
+    """Notify the supervisor that a ``.down`` file was created or removed."""
     os.kill(state.pid, _WAKE)
 
 
@@ -261,7 +263,8 @@ async def _start(plan: Plan, ordinal: int, *, to_files: bool) -> asyncio.subproc
             stdin=asyncio.subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            # A terminal's Ctrl-C must reach this process alone: to a node a second signal means "at once".
+            # Ctrl-C must reach only the supervisor, because a second signal makes a node exit
+            # immediately.
             start_new_session=True,
             preexec_fn=die_with_parent,
         )
@@ -271,82 +274,87 @@ async def _start(plan: Plan, ordinal: int, *, to_files: bool) -> asyncio.subproc
 
 
 def die_with_parent() -> None:
-    """Ask Linux for a SIGTERM when the parent process dies, whatever killed it; elsewhere do nothing."""
+    """Request a SIGTERM when the parent process dies. Does nothing outside Linux."""
     if sys.platform == "linux":
         pr_set_pdeathsig = 1
         ctypes.CDLL(None).prctl(pr_set_pdeathsig, signal.SIGTERM)
 
 
 class _Node:
-    """One node, and its process."""
+    """One node and its process."""
 
     def __init__(
         self,
         plan: Plan,
         ordinal: int,
-        news: asyncio.Event,
+        changed: asyncio.Event,
         report: Callable[[str], None],
         *,
         to_files: bool,
     ) -> None:
-        """Nothing runs yet; ``news`` is set whenever the process has ended."""
+        """Prepare the node without starting it. ``changed`` is set whenever its process exits."""
         self.name = f"kvnode-{ordinal}"
         self.down_file = down_file(plan.data_dir, self.name)
         self.process: asyncio.subprocess.Process
         self.has_ended = False
         self.failed = False
-        """Whether it has ended without being asked to."""
+        """Whether the process exited unexpectedly."""
         self.is_stopping = False
         self._run = partial(_start, plan, ordinal, to_files=to_files)
-        self._news = news
+        self._changed = changed
         self._report = report
         self._waiting: asyncio.Task[int]
 
     async def start(self) -> None:
-        """Start its process."""
+        """Start the node's process."""
         self.process = await self._run()
         self.has_ended = self.failed = self.is_stopping = False
         self._waiting = asyncio.create_task(self.process.wait(), name=self.name)
-        self._waiting.add_done_callback(lambda _ended: self._news.set())
+        self._waiting.add_done_callback(lambda _ended: self._changed.set())
 
     def stop(self) -> None:
-        """Let it stop; a second signal would end it at once."""
+        """Send SIGTERM, but only once, because a second signal would skip the graceful shutdown."""
         if not self.is_stopping:
             self.is_stopping = True
             self.process.terminate()
 
-    async def look(self) -> None:
-        """Note its end, and do what the file tells."""
+    async def reconcile(self) -> None:
+        """Record an exit, and start or stop the process according to its ``.down`` file."""
         is_wanted = not self.down_file.exists()
         if self.process.returncode is None:
             if not is_wanted:
                 self.stop()
         elif not self.has_ended:
             self.has_ended, self.failed = True, is_wanted
-            how = _how(self.process.returncode)
-            self._report(f"{self.name} {'ended by itself' if is_wanted else 'was stopped'}: {how}")
+            how = _describe_exit(self.process.returncode)
+            self._report(
+                f"{self.name} {'exited unexpectedly' if is_wanted else 'was stopped'}: {how}"
+            )
             self.down_file.write_text(how)
         elif is_wanted:
             await self.start()
-            self._report(f"{self.name} was started again")
+            self._report(f"{self.name} was restarted")
 
 
 async def _watch(
-    nodes: Sequence[_Node], stop: asyncio.Event, news: asyncio.Event, report: Callable[[str], None]
+    nodes: Sequence[_Node],
+    stop: asyncio.Event,
+    changed: asyncio.Event,
+    report: Callable[[str], None],
 ) -> None:
-    """Look after the nodes until a signal or until none is left."""
+    """Supervise the nodes until a signal arrives or none is running."""
     while not all(node.has_ended for node in nodes):
-        await news.wait()
-        news.clear()
+        await changed.wait()
+        changed.clear()
         if stop.is_set():
             return
         for node in nodes:
-            await node.look()
-    report("no node is left")
+            await node.reconcile()
+    report("no node is running")
 
 
-async def _end(nodes: Sequence[_Node], report: Callable[[str], None]) -> bool:
-    """Stop the nodes that still run; True when each of them ended with code 0."""
+async def _stop_all(nodes: Sequence[_Node], report: Callable[[str], None]) -> bool:
+    """Stop the running nodes, and return whether all of them exited with 0."""
     alive = [node for node in nodes if node.process.returncode is None]
     for node in alive:
         node.stop()
@@ -361,13 +369,13 @@ async def _end(nodes: Sequence[_Node], report: Callable[[str], None]) -> bool:
             process.kill()
             await process.wait()
         if process.returncode != 0:
-            report(f"{node.name} stopped badly: {_how(process.returncode)}")
+            report(f"{node.name} did not stop cleanly: {_describe_exit(process.returncode)}")
             clean = False
     return clean
 
 
-def _how(code: int | None) -> str:
-    """Say how a process ended."""
+def _describe_exit(code: int | None) -> str:
+    """Describe an exit status."""
     if code is not None and code < 0:
         return f"signal {signal.Signals(-code).name}"
     return f"exit code {code}"

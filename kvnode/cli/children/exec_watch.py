@@ -1,4 +1,4 @@
-"""``kvnode exec --watch``: a program that starts again, or gets a signal, when its configuration changes."""
+"""``kvnode exec --watch``: restarts or signals a program when its configuration changes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def signal_of(name: str) -> signal.Signals:
     try:
         return signal.Signals[f"SIG{plain}"]
     except KeyError:
-        fail(f"there is no signal {name}", code=2)
+        fail(f"unknown signal: {name}", code=2)
 
 
 def run_watched(
@@ -32,15 +32,15 @@ def run_watched(
     variables: Variables,
     number: signal.Signals | None,
 ) -> int:
-    """Run a command until it ends by itself; return its exit code.
+    """Run a command until it exits by itself, and return its exit code.
 
     Args:
-        cluster: Where the keys are.
-        prefix: What they begin with.
+        cluster: The cluster that stores the keys.
+        prefix: The prefix of the keys.
         command: The program and its arguments.
-        base: Environment variables beside those of the keys.
-        variables: Makes variables of the keys below the prefix, or raises ``ValueError``.
-        number: What to send after a change; None: start the program again.
+        base: Environment variables in addition to those from the keys.
+        variables: Converts the keys under the prefix to variables, or raises ``ValueError``.
+        number: The signal to send after a change, or None to restart the program.
     """
 
     async def run() -> int:
@@ -56,7 +56,7 @@ def run_watched(
                 try:
                     found = variables(prefix, await follower.pairs(place))
                 except ValueError as error:
-                    say(f"kvnode: {error}; the command keeps what it has")
+                    say(f"kvnode: {error}; the command keeps its current environment")
                     continue
                 if found == present:
                     continue
@@ -64,7 +64,7 @@ def run_watched(
                 if number is not None:
                     program.send(number)
                     continue
-                say("kvnode: the configuration has changed: the command is started again")
+                say("kvnode: the configuration has changed; restarting the command")
                 code = await program.stop()
                 if program.is_ending:
                     return code
@@ -85,7 +85,7 @@ async def _start(
 
 
 async def _changes_first(follower: Follower, program: Program) -> bool:
-    """Wait for a change or for the program's end; True when it is a change."""
+    """Wait for a change or for the program's exit, and return True for a change."""
     changed = asyncio.create_task(follower.changed())
     ended = asyncio.create_task(program.ended())
     try:

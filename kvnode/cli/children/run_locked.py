@@ -1,4 +1,4 @@
-"""Runs a program while a lock is held. Without typer: ``kvnode lock`` must start at once."""
+"""Runs a program while holding a lock. It does not import typer, so that ``kvnode lock`` starts quickly."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class _Run:
                 # Before the lock is held, a signal ends the wait. Afterwards it goes to the command.
                 if not await self._acquire_in_time(program.interrupted):
                     return NOT_HELD
-                self._tell("the lock is held")
+                self._log("the lock is held")
                 return await self._run_program(program)
             finally:
                 with suppress(KvnodeError, TimeoutError):  # the session then expires by its TTL
@@ -106,7 +106,7 @@ class _Run:
 
     async def _acquire(self) -> bool:
         """Create the session and wait for the lock. Return False if the session is lost meanwhile."""
-        self._tell("waiting for the lock")
+        self._log("waiting for the lock")
         await self.lease.begin()
         waiting = asyncio.create_task(self.held.acquire())
         lost = asyncio.create_task(self.lease.lost())
@@ -160,11 +160,14 @@ class _Run:
             async with asyncio.timeout(CLEAN_UP_S):
                 await self.held.release()
         except (KvnodeError, TimeoutError) as error:
-            say(f"kvnode: the lock was not released, and is free once its session ends: {error}")
+            say(
+                "kvnode: the lock was not released, and becomes free when its session expires: "
+                f"{error}"
+            )
         else:
-            self._tell("the lock is released")
+            self._log("the lock is released")
 
-    def _tell(self, text: str) -> None:
+    def _log(self, text: str) -> None:
         if self.verbose:
             say(text)
 

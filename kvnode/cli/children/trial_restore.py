@@ -1,4 +1,4 @@
-"""Restores an archive into a throw-away cluster of one, and compares what that then holds."""
+"""Verifies an archive by restoring it into a temporary single-node cluster and comparing the keys."""
 
 from __future__ import annotations
 
@@ -26,15 +26,17 @@ from kvnode.errors import KvnodeError
 _START_S: Final = 60.0
 _STOP_S: Final = 30.0
 _BYTES_MAX: Final = 1 << 40
-"""Of an archive, packed or not: whoever saved it trusts it."""
+"""The size limit of an archive, packed or unpacked. It is generous because the user trusts the file."""
 
 
 class Keys(NamedTuple):
-    """What an archive has of keys without a time to live; those with one may have ended meanwhile."""
+    """A summary of an archive's keys. Keys with a TTL are excluded, because they may expire during the
+    test.
+    """
 
     number: int
     digest: int
-    """Of names, values and flags, in any order."""
+    """An order-independent hash of the names, values and flags."""
 
 
 def keys_of(archive: IO[bytes]) -> Keys:
@@ -56,10 +58,10 @@ def keys_of(archive: IO[bytes]) -> Keys:
 
 
 def try_restore(archive: IO[bytes], timeout_s: float) -> int:
-    """Restore a valid archive into a cluster that is there for it only; return how many keys were compared.
+    """Restore a valid archive into a temporary cluster, and return the number of keys compared.
 
     Raises:
-        KvnodeError: It could not be restored, or the cluster then held something else.
+        KvnodeError: The restore failed, or the restored keys differ from the archive's.
     """
     wanted = keys_of(archive)
     size = archive.seek(0, os.SEEK_END)
@@ -72,27 +74,27 @@ def try_restore(archive: IO[bytes], timeout_s: float) -> int:
         def sink(piece: bytes) -> None:
             copy.write(piece)
 
-        async def there_and_back() -> None:
+        async def round_trip() -> None:
             async with KvnodeClient([url], timeout_s=timeout_s, token=secret) as kv:
                 await kv.restore_snapshot(archive, size, timeout_s=timeout_s)
                 await kv.save_snapshot(sink, timeout_s=timeout_s)
 
-        asyncio.run(there_and_back())
+        asyncio.run(round_trip())
         found = keys_of(copy)
     if found != wanted:
         raise KvnodeError(
-            f"restored, it is not the same: {found.number} keys instead of {wanted.number}"
+            f"the restored data differs: {found.number} keys instead of {wanted.number}"
             if found.number != wanted.number
-            else "restored, it is not the same: keys have other values"
+            else "the restored data differs: keys have different values"
         )
     return wanted.number
 
 
 @contextmanager
 def throw_away_cluster(folder: Path) -> Iterator[tuple[str, str]]:
-    """Run one node on loopback; yield its address, and the secret of a token that may do everything.
+    """Run one node on loopback, and yield its address and the secret of a management token.
 
-    Others on this machine can reach it, but read nothing.
+    Other users of this machine can connect to it, but ACLs deny them everything.
     """
     log, secret = folder / "log", str(uuid4())
     environment = {
@@ -109,7 +111,8 @@ def throw_away_cluster(folder: Path) -> Iterator[tuple[str, str]]:
                 f"--upload-bytes-max={_BYTES_MAX}", "--acl-enabled", "--acl-default-policy=deny",
             ],
             stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, cwd=folder,
-            env=environment, preexec_fn=die_with_parent,  # it makes one system call
+            # safe, because it makes only one system call
+            env=environment, preexec_fn=die_with_parent,
         )  # fmt: skip
     try:
         yield _address(node, log), secret
@@ -123,7 +126,7 @@ def throw_away_cluster(folder: Path) -> Iterator[tuple[str, str]]:
 
 
 def _address(node: subprocess.Popen[bytes], log: Path) -> str:
-    """Wait until the node leads."""
+    """Wait until the node is the leader, and return its HTTP address."""
     deadline = time.monotonic() + _START_S
     while time.monotonic() < deadline:
         ended = node.poll() is not None
@@ -138,4 +141,4 @@ def _address(node: subprocess.Popen[bytes], log: Path) -> str:
             break
         time.sleep(0.05)
     last = log.read_text(errors="replace").splitlines()[-1:]
-    raise KvnodeError(f"the throw-away cluster did not start: {''.join(last) or 'no output'}")
+    raise KvnodeError(f"the temporary cluster did not start: {''.join(last) or 'no output'}")

@@ -18,10 +18,11 @@ _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 
 
 def command_line(words: Sequence[str], *, shell: bool = True) -> list[str]:
-    """Return another program's command line, without a leading ``--``; a single word is run by the shell.
+    """Return another program's command line, without a leading ``--``. A single word is run by the
+    shell.
 
     Raises:
-        BadRequest: There is none.
+        BadRequest: The command line is empty.
     """
     words = list(words[1:] if words[:1] == ["--"] else words)
     if not words:
@@ -32,7 +33,7 @@ def command_line(words: Sequence[str], *, shell: bool = True) -> list[str]:
 
 
 def exit_code(returned: int) -> int:
-    """Return a program's exit code as shells do: 128 + N when signal N ended it."""
+    """Return an exit code as shells do: 128 + N if signal N terminated the program."""
     return returned if returned >= 0 else 128 - returned
 
 

@@ -1,4 +1,4 @@
-"""``kvnode acl apply``: access rules as a file describes them."""
+"""``kvnode acl apply``: declarative management of ACLs."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ from kvnode.errors import PermissionDenied
 from kvnode.text.decoding import decode_text, trim
 
 app = typer.Typer(
-    help="Access rules from a file. `consul acl` manages them one by one.", no_args_is_help=True
+    help="Manage ACLs declaratively. To manage single objects, use `consul acl`.",
+    no_args_is_help=True,
 )
 
 _KINDS: Final = ("Policies", "Roles", "Tokens", "AuthMethods", "BindingRules")
-"""In the order in which they refer to each other."""
+"""The kinds of objects in dependency order."""
 
 Item = dict[str, Any]
 
@@ -36,16 +37,16 @@ def _group() -> None:
 @app.command("apply")
 def apply(
     cluster: Cluster,
-    file: Annotated[str, typer.Argument(help="JSON; - reads it from stdin.")],
+    file: Annotated[str, typer.Argument(help="JSON file, or - for stdin.")],
     timeout: WholeTimeout = 30.0,
     output: OutputOption = Output.text,
 ) -> None:
-    """Make the policies, roles, tokens, auth methods and binding rules of a file, or change them.
+    """Create or update the policies, roles, tokens, auth methods and binding rules in a file.
 
-    The file has a list for each: Policies, Roles, Tokens, AuthMethods, BindingRules. Their members are
-    those of Consul's API. Policies, roles and auth methods are found by Name, tokens by SecretID. An auth
-    method in the file keeps only the binding rules that are in the file, too; nothing else is deleted.
-    "@/path" as a value stands for the content of that file.
+    The file has one list for each kind: Policies, Roles, Tokens, AuthMethods, BindingRules. The objects
+    have the fields of Consul's API. Policies, roles and auth methods are matched by Name, and tokens by
+    SecretID. For an auth method in the file, binding rules that are not in the file are deleted;
+    nothing else is deleted. A value "@/path" is replaced by the content of that file.
 
     Example: kvnode acl apply access.json
     """
@@ -58,7 +59,7 @@ def apply(
         fail(f"{file}: expected an object with {', '.join(_KINDS)}", code=2)
     for kind, items in document.items():
         if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
-            fail(f"{file}: {kind} is no list of objects", code=2)
+            fail(f"{file}: {kind} is not a list of objects", code=2)
     document = _with_files(document)
 
     async def apply_all(kv: KvnodeClient) -> list[dict[str, str]]:
@@ -74,7 +75,7 @@ def apply(
 
 
 def _with_files(value: Any) -> Any:
-    """Put the content of files where a value names them."""
+    """Replace every ``"@/path"`` value with the content of that file."""
     if isinstance(value, dict):
         return {name: _with_files(item) for name, item in value.items()}
     if isinstance(value, list):
@@ -90,25 +91,25 @@ def _with_files(value: Any) -> Any:
 async def _apply(
     cluster: Cluster, kv: KvnodeClient, document: Mapping[str, list[Item]]
 ) -> AsyncIterator[tuple[str, str, str]]:
-    """Yield what was done: the kind of an item, its name, and made, kept or deleted."""
+    """Apply the file. Yield the kind, name and outcome (made, kept or deleted) of each object."""
     for kind, route, word in (("Policies", "policies", "policy"), ("Roles", "roles", "role")):
         wanted = document.get(kind, ())
         known = {item["Name"]: item["ID"] for item in await _list(kv, route)} if wanted else {}
         for item in wanted:
             await _put(kv, word, known.get(item.get("Name")), item)
-            yield word, str(item.get("Name")), _done(item.get("Name") in known)
+            yield word, str(item.get("Name")), _outcome(item.get("Name") in known)
     for item in document.get("Tokens", ()):
         existing = await _token_with_secret(cluster, item.get("SecretID", ""))
         if existing.get("ExpirationTime"):  # the TTL was applied when the token was created
             item = {name: value for name, value in item.items() if name != "ExpirationTTL"}
         await _put(kv, "token", existing.get("AccessorID"), item)
-        yield "token", item.get("Description", ""), _done(bool(existing))
+        yield "token", item.get("Description", ""), _outcome(bool(existing))
     methods = document.get("AuthMethods", ())
-    there = [item["Name"] for item in await _list(kv, "auth-methods")] if methods else []
+    existing_names = [item["Name"] for item in await _list(kv, "auth-methods")] if methods else []
     for item in methods:
         name = item.get("Name", "")
-        await _put(kv, "auth-method", name if name in there else None, item)
-        yield "auth method", name, _done(name in there)
+        await _put(kv, "auth-method", name if name in existing_names else None, item)
+        yield "auth method", name, _outcome(name in existing_names)
     rules = document.get("BindingRules", [])
     async for name, outcome in _bind(kv, {item.get("Name") for item in methods}, rules):
         yield "binding rule", name, outcome
@@ -117,7 +118,7 @@ async def _apply(
 async def _bind(
     kv: KvnodeClient, methods: set[Any], wanted: list[Item]
 ) -> AsyncIterator[tuple[str, str]]:
-    """Make the binding rules that are missing, then delete the others of these methods."""
+    """Create the missing binding rules, then delete all other rules of these auth methods."""
     if not methods and not wanted:
         return
     known = {_rule(item): item["ID"] for item in await _list(kv, "binding-rules")}
@@ -160,5 +161,5 @@ async def _token_with_secret(cluster: Cluster, secret: str) -> Item:
             return {}
 
 
-def _done(known: bool) -> str:
+def _outcome(known: bool) -> str:
     return "kept" if known else "made"

@@ -13,8 +13,8 @@ from kvnode.process import signals
 _HELP = """\
 Usage: kvnode agent [FLAGS]
 
-Run one node until SIGTERM or SIGINT. Each flag is also a variable (--http-port: KVNODE_HTTP_PORT) and a
-member of a --config-file (http_port). Consul's spellings (-http-port=8500) are taken too.
+Run one node until SIGTERM or SIGINT. Each flag (--http-port) is also an environment variable
+(KVNODE_HTTP_PORT) and a key in a --config-file (http_port). Consul's spelling (-http-port=8500) works too.
 
 Examples:
   kvnode agent --dev
@@ -27,13 +27,13 @@ Examples:
 
 
 def run(argv: Sequence[str]) -> int:
-    """Run a node with the settings in ``argv``, the environment and files; return the exit code."""
+    """Run a node with the settings from ``argv``, the environment and files. Return the exit code."""
     if any(word in ("-h", "--help", "-help") for word in argv):
         sys.stdout.write(_HELP + flags_help())
         return 0
     if not __debug__:
-        # Assertions are the last line of defence of the data (RC-75).
-        sys.stderr.write("kvnode agent: refuses to run under python -O, which removes assertions\n")
+        # Assertions are the last defence against corrupting data (RC-75).
+        sys.stderr.write("kvnode agent: cannot run under python -O, which removes assertions\n")
         return 2
 
     def read() -> Loaded:
@@ -45,6 +45,6 @@ def run(argv: Sequence[str]) -> int:
         except SettingError as error:
             sys.stderr.write(f"kvnode agent: {error}\n")
             return 2
-        from kvnode.agent import run_agent  # RocksDB and the rest: not for --help
+        from kvnode.agent import run_agent  # slow to import (RocksDB), and not needed for --help
 
         return run_agent(loaded, read)

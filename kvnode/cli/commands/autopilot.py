@@ -1,4 +1,4 @@
-"""``kvnode operator autopilot``: how the leader looks after the members."""
+"""``kvnode operator autopilot``: member health and the automatic removal of dead servers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from kvnode.cli.output import (
 )
 from kvnode.client import KvnodeClient
 
-app = typer.Typer(help="How the leader looks after the members.", no_args_is_help=True)
+app = typer.Typer(
+    help="Inspect and configure autopilot, which monitors the members.", no_args_is_help=True
+)
 
 _CONFIGURATION = "/v1/operator/autopilot/configuration"
 
@@ -30,7 +32,7 @@ def get_config(
     cluster: Cluster,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print the parameters.
+    """Print the autopilot configuration.
 
     Examples: kvnode operator autopilot get-config
     """
@@ -49,36 +51,43 @@ def set_config(
         bool | None,
         typer.Option(
             "--cleanup-dead-servers/--no-cleanup-dead-servers",
-            help="Remove members that were silent for very long.",
+            help="Remove members that have been unreachable for --dead-server-grace-s.",
         ),
     ] = None,
     last_contact_threshold: Annotated[
         float | None,
-        duration_option(help="Unhealthy when last heard longer ago, such as 200ms."),
+        duration_option(
+            help="Time without contact after which a member is unhealthy, such as 200ms."
+        ),
     ] = None,
     max_trailing_logs: Annotated[
-        int | None, typer.Option(min=0, help="Unhealthy when further behind, in entries.")
+        int | None,
+        typer.Option(min=0, help="Number of log entries that a healthy member may lag behind."),
     ] = None,
     min_quorum: Annotated[
         int | None,
-        typer.Option(min=0, help="So many voters must remain when dead ones are removed."),
+        typer.Option(
+            min=0, help="Minimum number of voters that remain when dead servers are removed."
+        ),
     ] = None,
     server_stabilization_time: Annotated[
         float | None,
-        duration_option(help="For so long a new node keeps up before it votes, such as 10s."),
+        duration_option(
+            help="How long a new node must keep up before it becomes a voter, such as 10s."
+        ),
     ] = None,
     output: OutputOption = Output.text,
 ) -> None:
-    """Change parameters; what is not given stays. Exit code 1 when somebody else changed them meanwhile.
+    """Change the given autopilot parameters. Exits with 1 if they were changed concurrently.
 
     Examples: kvnode operator autopilot set-config --server-stabilization-time 10s
     """
     wanted = {
         "CleanupDeadServers": cleanup_dead_servers,
-        "LastContactThreshold": _text(last_contact_threshold),
+        "LastContactThreshold": _go_duration(last_contact_threshold),
         "MaxTrailingLogs": max_trailing_logs,
         "MinQuorum": min_quorum,
-        "ServerStabilizationTime": _text(server_stabilization_time),
+        "ServerStabilizationTime": _go_duration(server_stabilization_time),
     }
     changes = {name: value for name, value in wanted.items() if value is not None}
     if not changes:
@@ -91,11 +100,11 @@ def set_config(
         reply = await kv.requester.ask("PUT", _CONFIGURATION, query, body=body)
         return reply.body.strip() == b"true"
 
-    refused = "somebody else changed the parameters meanwhile: look again"
-    finish(output, "the parameters were changed", "" if cluster.ask(change) else refused)
+    failure = "the parameters were changed concurrently; check them and try again"
+    finish(output, "the parameters were changed", "" if cluster.ask(change) else failure)
 
 
-def _text(seconds: float | None) -> str | None:
+def _go_duration(seconds: float | None) -> str | None:
     return None if seconds is None else f"{round(seconds * 1000)}ms"
 
 
@@ -104,7 +113,7 @@ def health(
     cluster: Cluster,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print what the leader thinks of the members. Exit code 1 when one of them is unhealthy.
+    """Print the health of the members as the leader sees it. Exits with 1 if one is unhealthy.
 
     Examples: kvnode operator autopilot health · kvnode operator autopilot health -o json
     """
@@ -121,6 +130,6 @@ def health(
             for server in sorted(found["Servers"].values(), key=lambda one: str(one["Name"]))
         ]
         emit_table((*columns, "health"), rows)
-        say(f"{found['FailureTolerance']} healthy voters may fail")
+        say(f"failure tolerance: {found['FailureTolerance']}")
     if not found["Healthy"]:
         raise typer.Exit(1)

@@ -1,4 +1,4 @@
-"""``kvnode bench``: put a load on a cluster, and say what came of it."""
+"""``kvnode bench``: measures the throughput and latency of a cluster."""
 
 from __future__ import annotations
 
@@ -38,49 +38,60 @@ def bench(
         str,
         typer.Option(
             "--mix",
-            help="What to ask, with weights: put, get (linearizable), stale, delete, list. "
-            "Such as put=20,get=80, or put alone.",
+            help="Operations and their weights, such as put=20,get=80, or just put. Operations: "
+            "put, get (linearizable), stale, delete, list.",
         ),
     ] = "put=20,get=80",
     duration_s: Annotated[
         float,
-        duration_option("--duration", "-d", help="How long: 30, 5m."),
+        duration_option("--duration", "-d", help="Duration of the run, such as 30 or 5m."),
     ] = 10.0,
     connections: Annotated[
-        int, typer.Option("--connections", "-c", help="One request at a time on each.")
+        int,
+        typer.Option(
+            "--connections", "-c", help="Number of connections, each with one request in flight."
+        ),
     ] = 32,
     rate: Annotated[
         float,
         typer.Option(
             "--rate",
-            help="Requests a second, over all connections; 0: as fast as they are answered.",
+            help="Total requests per second. 0 means unlimited.",
         ),
     ] = 0.0,
     keys: Annotated[int, typer.Option("--keys", help="Number of keys.")] = 1000,
-    value_bytes: Annotated[int, typer.Option("--value-bytes", help="Length of each value.")] = 100,
-    prefix: Annotated[str, typer.Option("--prefix", help="Of the keys.")] = "kvnode-bench/",
+    value_bytes: Annotated[
+        int, typer.Option("--value-bytes", help="Size of each value in bytes.")
+    ] = 100,
+    prefix: Annotated[str, typer.Option("--prefix", help="Prefix of the keys.")] = "kvnode-bench/",
     verify: Annotated[
         bool,
         typer.Option(
             "--verify",
-            help="Read everything back afterwards: an acknowledged write that is lost is exit code 1.",
+            help="Read all keys back afterwards, and exit with 1 if an acknowledged write was lost.",
         ),
     ] = False,
-    keep: Annotated[bool, typer.Option("--keep", help="Leave the keys there.")] = False,
+    keep: Annotated[
+        bool, typer.Option("--keep", help="Do not delete the keys afterwards.")
+    ] = False,
     timeout: Annotated[
         float,
-        duration_option("--timeout", help="After so long an answer is given up."),
+        duration_option("--timeout", help="Timeout of each request."),
     ] = 10.0,
-    seed: Annotated[int, typer.Option("--seed", help="For the same choices again; 0: others.")] = 0,
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="No live figures.")] = False,
+    seed: Annotated[
+        int, typer.Option("--seed", help="Random seed, to repeat a run. 0 picks a new one.")
+    ] = 0,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not print progress.")] = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Put a load on a cluster. Live figures go to stderr, the result to stdout.
+    """Measure the throughput and latency of a cluster.
 
-    Connections are spread over all addresses of --http-addr and move on to the next when one breaks, so nodes
-    may be killed meanwhile: the longest gap without an acknowledged write is among the results.
+    Progress goes to stderr and the result to stdout. Connections are spread over all addresses in
+    --http-addr and fail over to the next one, so you can kill nodes during the run. The result includes
+    the longest gap between acknowledged writes.
 
-    Exit code 1: an acknowledged write was lost or could not be read back (--verify), or nothing was answered.
+    Exits with 1 if no request succeeded or, with --verify, if an acknowledged write was lost or could
+    not be read back.
 
     Examples: kvnode bench · kvnode bench --mix put -c 128 -d 30 --verify ·
     kvnode bench --rate 500 --http-addr localhost:8500,localhost:8501,localhost:8502 --output json
@@ -113,20 +124,20 @@ def bench(
     if lost:
         for item in lost[:_LOST_SHOWN]:
             say(f"LOST {item.key}: write {item.acknowledged} was acknowledged, found {item.found}")
-        fail(f"{len(lost)} of {plan.keys} keys do not hold what was acknowledged")
+        fail(f"{len(lost)} of {plan.keys} keys lost an acknowledged write")
     if unverified:
         fail(f"not verified: {unverified}")
     if verify:
-        say(f"verified: all {plan.keys} keys hold what was acknowledged")
+        say(f"verified: all {plan.keys} keys hold their acknowledged writes")
     if not results.answered:
-        fail(f"nothing was answered: {results.summarize_reasons()}")
+        fail(f"no request succeeded: {results.summarize_reasons()}")
 
 
 def parse_mix(text: str) -> dict[Operation, int]:
-    """Parse ``put=20,get=80``; a name without a number weighs 1.
+    """Parse ``put=20,get=80``. An operation without a number has weight 1.
 
     Raises:
-        BadRequest: An unknown operation, or no number.
+        BadRequest: An operation is unknown, or a weight is not a number.
     """
     mix: dict[Operation, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
@@ -143,18 +154,18 @@ def parse_mix(text: str) -> dict[Operation, int]:
 
 
 class Outcome(NamedTuple):
-    """What came of a load."""
+    """The result of a benchmark run."""
 
     results: Results
     lost: list[Lost]
     unverified: str
-    """Why it could not be verified; else empty."""
+    """The reason why verification was not possible, or empty."""
 
 
 def run(plan: Plan, *, verify: bool, keep: bool, quiet: bool) -> Outcome:
-    """Run all phases in an event loop of their own; the fast one where it is installed.
+    """Run all phases in a new event loop, using uvloop if it is installed.
 
-    An interrupt ends the load early; what was measured until then is the result.
+    An interrupt cancels the run and deletes its keys.
     """
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_phases(plan, verify=verify, keep=keep, quiet=quiet))
@@ -196,7 +207,7 @@ async def _phases(plan: Plan, *, verify: bool, keep: bool, quiet: bool) -> Outco
 
 
 async def _show(results: Results, task: asyncio.Future[None]) -> None:
-    """Say once a second how it goes: in one place on a terminal, else a line each."""
+    """Print progress once per second: in place on a terminal, and otherwise as separate lines."""
     with _line() as show:
         before, at = 0, time.monotonic()
         while not (await asyncio.wait({task}, timeout=_SHOW_S))[0]:
@@ -209,7 +220,7 @@ async def _show(results: Results, task: asyncio.Future[None]) -> None:
                     f"{op.value} p99 {tally.times.percentile(0.99) * 1000:.1f} ms"
                     for op, tally in results.tallies.items()
                 ),
-                f"{bad} not answered as asked" if bad else "",
+                f"{bad} unsuccessful" if bad else "",
             ]
             show("  ".join(filter(None, parts)))
             before, at = answered, now
@@ -245,13 +256,13 @@ def _print(document: dict[str, Any]) -> None:
         ("operation", "answered", "per second", *(f"{column} ms" for column in shown), *unanswered),
         rows,
     )
-    total = f"{document['requests']} answers in {document['seconds']:.1f} s"
-    total += f", {document['per_second']:,.0f} a second"
+    total = f"{document['requests']} responses in {document['seconds']:.1f} s"
+    total += f", {document['per_second']:,.0f} per second"
     gap = document["longest_gap_ms"]
     say(total + (f"; longest gap between two acknowledged writes {gap:.0f} ms" if gap else ""))
     nodes = ", ".join(f"{name} {count}" for name, count in document["nodes"].items())
     if nodes:
-        say(f"answered by: {nodes}")
+        say(f"served by: {nodes}")
     if document["connections_lost"]:
         say(f"connections lost: {document['connections_lost']}")
     for reason, count in document["failures"].items():

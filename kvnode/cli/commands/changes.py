@@ -33,11 +33,11 @@ def history(
     cluster: Cluster,
     key: Key,
     limit: Annotated[
-        int, typer.Option("--limit", "-n", min=1, max=1000, help="At most so many revisions.")
+        int, typer.Option("--limit", "-n", min=1, max=1000, help="Maximum number of revisions.")
     ] = 20,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print what a key was, the newest first. Exit code 1 when nothing is known of it.
+    """Print the revisions of a key, newest first. Exits with 1 if there are none.
 
     Examples: kvnode kv history app/db · kvnode kv history -n 1000 -o json app/db
     """
@@ -60,44 +60,50 @@ def history(
             ],
         )  # fmt: skip
         if not found.complete:
-            say(f"there are older ones: --limit is {limit}")
+            say(f"older revisions exist; --limit is {limit}")
     if not found.revisions:
-        fail(f"nothing is known of {key}; changes are kept from index {found.oldest_index} on")
+        fail(f"no history for {key}; the history starts at index {found.oldest_index}")
 
 
 def rollback(
     cluster: Cluster,
     key: Key,
     index: Annotated[
-        int, typer.Argument(min=0, help="The index to go back to, see kvnode kv history.")
+        int, typer.Argument(min=0, help="Index to roll back to; see kvnode kv history.")
     ],
     output: OutputOption = Output.text,
 ) -> None:
-    """Write what a key was at an index, value and flags; delete it if there was none then.
+    """Restore the value and flags that a key had at an index, or delete the key if it did not exist
+    then.
 
-    Exit code 1 when somebody else changed the key at the same time: nothing was written then.
+    Exits with 1, and writes nothing, if the key is changed concurrently.
 
     Examples: kvnode kv rollback app/db 4711
     """
     done = cluster.ask(lambda kv: kv.roll_back(key, index))
-    refused = "" if done else f"{key} was changed meanwhile"
-    finish(output, f"{key} is as it was at {index}", refused)
+    failure = "" if done else f"{key} was changed concurrently"
+    finish(output, f"rolled back {key} to index {index}", failure)
 
 
 def changes(
     cluster: Cluster,
-    prefix: Annotated[str, typer.Argument(help="What the keys begin with; empty: all.")] = "",
+    prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     since: Annotated[
         str,
-        typer.Option("--since", help="Go on behind this index or event id; empty: from now on."),
+        typer.Option(
+            "--since", help="Resume after this index or event ID. Default: only new changes."
+        ),
     ] = "",
-    initial: Annotated[bool, typer.Option("--initial", help="First print what there is.")] = False,
+    initial: Annotated[
+        bool, typer.Option("--initial", help="Print the existing keys first.")
+    ] = False,
     count: Annotated[
-        int, typer.Option("--count", "-n", min=0, help="End after so many; 0: never.")
+        int,
+        typer.Option("--count", "-n", min=0, help="Exit after this many changes. 0 means never."),
     ] = 0,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print every change under a prefix as it happens, each once, in order, until Ctrl-C.
+    """Stream the changes under a prefix, in order and exactly once, until Ctrl-C.
 
     After a disconnect it resumes at any of the given addresses, and reports the outage on stderr. With
     --output json it prints one document per line. Exits with 2 if --since is compacted.

@@ -1,7 +1,7 @@
-"""``kvnode completion``: what a shell needs to complete words of the command line.
+"""``kvnode completion``: generates shell completion scripts.
 
-The commands and their options are written into the shell's functions, so that TAB starts nothing. Only for
-keys is the cluster asked, for a second at most.
+Commands and options are embedded in the script, so completing them starts no process. Only completing a
+key queries the cluster, with a timeout of one second.
 """
 
 from __future__ import annotations
@@ -16,17 +16,19 @@ from kvnode.cli.output import emit
 
 
 class Shell(StrEnum):
-    """Shells that are known."""
+    """The supported shells."""
 
     bash = "bash"
     zsh = "zsh"
     fish = "fish"
 
 
-def completion(shell: Annotated[Shell, typer.Argument(help="For which shell.")]) -> None:
-    """Print a program by which a shell completes commands, options and keys.
+def completion(
+    shell: Annotated[Shell, typer.Argument(help="Shell to generate the script for.")],
+) -> None:
+    """Print a shell completion script for commands, options and keys.
 
-    Keys come from the cluster that KVNODE_HTTP_ADDR names.
+    Keys are completed from the cluster at KVNODE_HTTP_ADDR.
 
     Examples: kvnode completion bash > ~/.local/share/bash-completion/completions/kvnode ·
     kvnode completion zsh > "${fpath[1]}/_kvnode" ·
@@ -34,7 +36,7 @@ def completion(shell: Annotated[Shell, typer.Argument(help="For which shell.")])
     """
     from typer.main import get_command
 
-    from kvnode.cli.app import app  # all of them
+    from kvnode.cli.app import app  # imports every command
 
     cases, take_keys = [], []
     for path, words, takes_keys in _walk(get_command(app), ""):
@@ -43,12 +45,12 @@ def completion(shell: Annotated[Shell, typer.Argument(help="For which shell.")])
         if takes_keys:
             take_keys.append(f"'{path}'")
     keys = (" " if shell is Shell.fish else " | ").join(take_keys)
-    program = _PROGRAMS[shell].replace("@CASES@", "\n".join(cases)).replace("@KEYS@", keys)
-    emit(program.lstrip().encode())
+    script = _SCRIPTS[shell].replace("@CASES@", "\n".join(cases)).replace("@KEYS@", keys)
+    emit(script.lstrip().encode())
 
 
 def _walk(command: Any, path: str) -> Iterator[tuple[str, list[str], bool]]:
-    """Yield every command with what may follow it, and whether its arguments are keys."""
+    """Yield the path of every command, its subcommands and options, and whether its arguments are keys."""
     inner = getattr(command, "commands", {})
     options = [name for param in command.params for name in param.opts if name[:2] == "--"]
     arguments = {param.name for param in command.params if param.param_type_name == "argument"}
@@ -59,7 +61,7 @@ def _walk(command: Any, path: str) -> Iterator[tuple[str, list[str], bool]]:
 
 
 _KEYS: Final = frozenset({"key", "prefix", "source", "target"})
-"""Names of arguments that are keys, or what keys begin with."""
+"""The names of arguments that are keys or key prefixes."""
 _CASE: Final = "    '%s') echo '%s' ;;"
 _FISH_CASE: Final = "        case '%s'\n            string split ' ' -- '%s'"
 
@@ -76,7 +78,7 @@ _kvnode_keys() {
     esac
 }
 
-# Prints what the last of the given words may become.
+# Prints the completions of the last word.
 _kvnode_find() {
     local at='' one
     while [ $# -gt 1 ]; do
@@ -101,7 +103,7 @@ _kvnode() {
     local one
     COMPREPLY=()
     while IFS= read -r one; do
-        printf -v one %q "$one"  # a key may hold what the shell would run
+        printf -v one %q "$one"  # a key may contain shell metacharacters
         COMPREPLY+=("$one")
     done < <(_kvnode_find "${COMP_WORDS[@]:1:COMP_CWORD}")
     case "${COMPREPLY[0]}" in */) compopt -o nospace 2>/dev/null ;; esac
@@ -153,7 +155,7 @@ end
 
 complete -c kvnode -f -a '(__kvnode_find)'
 """
-_PROGRAMS: Final = {
+_SCRIPTS: Final = {
     Shell.bash: _COMMON + _BASH,
     Shell.zsh: "#compdef kvnode\n" + _COMMON + _ZSH,
     Shell.fish: _FISH,

@@ -1,4 +1,4 @@
-"""``kvnode dev``: a whole cluster on this machine."""
+"""``kvnode dev``: runs a development cluster on this machine."""
 
 from __future__ import annotations
 
@@ -37,28 +37,28 @@ from kvnode.client import ClientTls, KvnodeClient, RaftPeer
 from kvnode.errors import KvnodeError, PermissionDenied
 
 app = typer.Typer(
-    help="Run a whole cluster on this machine, one process per node.",
+    help="Run a development cluster on this machine, one process per node.",
     epilog="Examples: kvnode dev · kvnode dev --nodes 5 --http-port 9500 · kvnode dev --tls · "
     "kvnode dev -- --log-level debug · kvnode dev stop kvnode-2 · kvnode dev start kvnode-2",
     invoke_without_command=True,
 )
 
 AGENT_FLAGS: ContextVar[tuple[str, ...]] = ContextVar("agent_flags")
-"""The flags after ``--``, for every node; set by ``main`` before the rest is parsed."""
+"""The flags after ``--``, which every node gets. ``main`` sets them before typer parses the rest."""
 DEFAULT_DATA_DIR = Path("data")
 _LEADER_S = 60.0
-"""How long a new cluster may take to elect its first leader; usually two seconds."""
+"""Timeout for the first leader election, which usually takes two seconds."""
 _STOP_S = 45.0
-"""How long nodes may take to stop."""
+"""Timeout for stopping nodes."""
 
-_ANSWER_S = 5.0
-"""After so long without an answer, a node counts as silent."""
+_PROBE_TIMEOUT_S = 5.0
+"""A node that does not respond within this time is shown as silent."""
 
 DataDir = Annotated[
     Path,
     typer.Option(
         "--data-dir",
-        help="Directory of all nodes; one sub-directory each.",
+        help="Data directory of the cluster, with one subdirectory per node.",
         file_okay=False,
         callback=path,
     ),
@@ -74,27 +74,33 @@ def dev(
             "--nodes",
             min=1,
             max=99,
-            help="How many. Not given: as many as there are data of, else 3.",
+            help="Number of nodes. Default: the number found in the data directory, or 3.",
         ),
     ] = None,
     data_dir: DataDir = DEFAULT_DATA_DIR,
     http_port: Annotated[
         int,
         typer.Option(
-            "--http-port", min=1, max=65535, help="HTTP port of kvnode-0; kvnode-1 has the next."
+            "--http-port",
+            min=1,
+            max=65535,
+            help="HTTP port of kvnode-0; the other nodes use the following ports.",
         ),
     ] = 8500,
     peer_port: Annotated[
         int,
         typer.Option(
-            "--peer-port", min=1, max=65535, help="Peer port of kvnode-0; kvnode-1 has the next."
+            "--peer-port",
+            min=1,
+            max=65535,
+            help="Peer port of kvnode-0; the other nodes use the following ports.",
         ),
     ] = 8300,
     tls: Annotated[
         bool,
         typer.Option(
             "--tls",
-            help="HTTPS, TLS and a secret between the nodes, by an authority made in DIR/tls.",
+            help="Enable HTTPS, peer TLS and a peer secret, with a CA created in DIR/tls.",
         ),
     ] = False,
     detach: Annotated[
@@ -103,20 +109,21 @@ def dev(
     ] = False,
     to_files: Annotated[bool, typer.Option("--log-to-files", hidden=True)] = False,
 ) -> None:
-    """Run a cluster until Ctrl-C: kvnode-0, kvnode-1, … on loopback, each a process of its own.
+    """Run a cluster until Ctrl-C, with one process on loopback for each of kvnode-0, kvnode-1, ….
 
-    Starting it again on the same directory finds the data again. What follows -- goes to every node
-    (kvnode agent --help). A node that dies is reported; kvnode dev start brings it back.
+    The data survives a restart with the same directory. Flags after -- are passed to every node (see
+    kvnode agent --help). A node that dies is reported, and kvnode dev start restarts it.
     """
     if context.invoked_subcommand is not None:
-        # kvnode dev --data-dir DIR stop means that directory, too.
+        # Make `kvnode dev --data-dir DIR stop` pass the directory to the subcommand.
         context.default_map = {context.invoked_subcommand: {"data_dir": data_dir}}
         return
     existing = names_in(data_dir)
     count = nodes or len(existing) or 3
     if len(existing) > 2 * count:
         say(
-            f"{data_dir} holds data of {len(existing)} nodes: {count} of them cannot elect a leader"
+            f"{data_dir} holds the data of {len(existing)} nodes; {count} of them cannot elect a "
+            "leader"
         )
     plan = Plan(
         nodes=count,
@@ -134,29 +141,29 @@ def dev(
     raise typer.Exit(_detached(plan) if detach else _foreground(plan, to_files=to_files))
 
 
-Node = Annotated[str, typer.Argument(help="Its name, such as kvnode-2.")]
+Node = Annotated[str, typer.Argument(help="Name of the node, such as kvnode-2.")]
 
 
 @app.command("start")
 def start(
     node: Node, data_dir: DataDir = DEFAULT_DATA_DIR, output: OutputOption = Output.text
 ) -> None:
-    """Start a node again that was stopped or has died, while the others run.
+    """Restart a stopped or dead node of a running cluster.
 
     Examples: kvnode dev start kvnode-2
     """
     state = running(data_dir)
     if state is None:
         fail(f"nothing is running on {data_dir}; kvnode dev starts all nodes")
-    address, down = _place(state, data_dir, node)
+    address, down = _locate(state, data_dir, node)
     down.unlink(missing_ok=True)
     wake(state)
     deadline = time.monotonic() + _LEADER_S
-    while not asyncio.run(_look([address], state.ca_file))[0]:
+    while not asyncio.run(_probe([address], state.ca_file))[0]:
         if down.exists():
-            fail(f"{node} has ended again: {down.read_text()}; its log says why")
+            fail(f"{node} exited again: {down.read_text()}; see its log")
         if time.monotonic() > deadline:
-            fail(f"{node} does not answer")
+            fail(f"{node} does not respond")
         time.sleep(0.1)
     finish(output, f"{node} runs at {address}", started=[node])
 
@@ -164,12 +171,12 @@ def start(
 @app.command("stop")
 def stop(
     node: Annotated[
-        str, typer.Argument(help="Stop this one alone, such as kvnode-2; not given: all.")
+        str, typer.Argument(help="Node to stop, such as kvnode-2. Default: all nodes.")
     ] = "",
     data_dir: DataDir = DEFAULT_DATA_DIR,
     output: OutputOption = Output.text,
 ) -> None:
-    """Stop what runs on a directory, or one node of it; the data stay.
+    """Stop the cluster or one of its nodes. The data is kept.
 
     Examples: kvnode dev stop · kvnode dev stop kvnode-2
     """
@@ -178,22 +185,22 @@ def stop(
         finish(output, f"nothing is running on {data_dir}", stopped=[])
         return
     if node:
-        _, down = _place(state, data_dir, node)
+        _, down = _locate(state, data_dir, node)
         down.touch()
         wake(state)
-        _wait_until(lambda: down.read_text() != "", f"{node} still runs")
+        _wait_until(lambda: down.read_text() != "", f"{node} is still running")
         shown = f"{node} is stopped; kvnode dev start {node} starts it again"
         finish(output, shown, stopped=[node])
         return
     os.kill(state.pid, signal.SIGTERM)
     _wait_until(lambda: running(data_dir) is None, f"still running: process {state.pid}")
-    finish(output, f"stopped; the data are in {data_dir}", stopped=list(state.names))
+    finish(output, f"stopped; the data is in {data_dir}", stopped=list(state.names))
 
 
-def _place(state: State, data_dir: Path, node: str) -> tuple[str, Path]:
-    """Return a node's address, and the file that keeps it from running."""
+def _locate(state: State, data_dir: Path, node: str) -> tuple[str, Path]:
+    """Return a node's address, and the path of the marker file that keeps it stopped."""
     if node not in state.names:
-        fail(f"there is no {node}, but {', '.join(state.names)}", code=2)
+        fail(f"no such node: {node}; the nodes are {', '.join(state.names)}", code=2)
     return state.urls[state.names.index(node)], down_file(data_dir, node)
 
 
@@ -207,16 +214,20 @@ def _wait_until(done: Callable[[], bool], late: str) -> None:
 
 @app.command("status")
 def status(data_dir: DataDir = DEFAULT_DATA_DIR, output: OutputOption = Output.text) -> None:
-    """Show what runs on a directory: leader, voter, learner, dead, or silent while it is starting or paused.
+    """Print the state of each node: leader, voter, learner, dead, or silent (starting or paused).
 
-    Exit code 1 when nobody leads.
+    Exits with 1 if there is no leader.
     """
     state = running(data_dir)
     if state is None:
         fail(f"nothing is running on {data_dir}")
-    answering, peers = asyncio.run(_look(state.urls, state.ca_file))
+    responding, peers = asyncio.run(_probe(state.urls, state.ca_file))
     rows = [
-        (name, address, _role(name, peers) if address in answering else _fate(data_dir, name))
+        (
+            name,
+            address,
+            _role(name, peers) if address in responding else _unresponsive_state(data_dir, name),
+        )
         for name, address in zip(state.names, state.urls, strict=True)
     ]
     if output is Output.json:
@@ -226,8 +237,8 @@ def status(data_dir: DataDir = DEFAULT_DATA_DIR, output: OutputOption = Output.t
     raise typer.Exit(0 if any(role == "leader" for _, _, role in rows) else 1)
 
 
-def _fate(data_dir: Path, name: str) -> str:
-    """Say why a node does not answer."""
+def _unresponsive_state(data_dir: Path, name: str) -> str:
+    """Return the state of a node that does not respond."""
     return "dead" if down_file(data_dir, name).exists() else "silent"
 
 
@@ -256,14 +267,14 @@ def _foreground(plan: Plan, *, to_files: bool) -> int:
             _check_ports(plan)
             return asyncio.run(run())
     except AlreadyRunning as error:
-        say(f"kvnode dev: {error}; kvnode dev stop ends it")
+        say(f"kvnode dev: {error}; stop it with kvnode dev stop")
         return 1
 
 
 def _check_ports(plan: Plan) -> None:
-    """End here when another program has a port: the nodes would wait for each other in vain."""
+    """Exit if a port is in use. Otherwise the other nodes would wait for the failed one forever."""
     if any("port" in flag for flag in plan.agent_flags):
-        return  # they have others
+        return  # the flags override the planned ports
     for first in (plan.http_port, plan.peer_port):
         for port in range(first, first + plan.nodes):
             with socket.socket() as probe:
@@ -272,17 +283,17 @@ def _check_ports(plan: Plan) -> None:
                     probe.bind(("127.0.0.1", port))
                 except (OSError, OverflowError) as error:
                     why = getattr(error, "strerror", None) or error
-                    fail(f"port {port}: {why}; --http-port and --peer-port take others")
+                    fail(f"port {port}: {why}; choose others with --http-port and --peer-port")
 
 
 async def _announce(plan: Plan) -> None:
     """Print addresses and next steps once there is a leader."""
     leader = await _leader(urls(plan), plan.ca_file)
-    _say_where(urls(plan), plan.data_dir, leader, plan.ca_file)
+    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file)
 
 
 def _detached(plan: Plan) -> int:
-    """Start a supervisor in a session of its own, or the nodes that are down; wait for a leader."""
+    """Start a detached supervisor, or restart the stopped nodes of a running one. Wait for a leader."""
     state = running(plan.data_dir)
     if state is not None:
         down = [name for name in state.names if down_file(plan.data_dir, name).exists()]
@@ -295,7 +306,7 @@ def _detached(plan: Plan) -> int:
             leader = asyncio.run(asyncio.wait_for(_leader(state.urls, state.ca_file), _LEADER_S))
         except TimeoutError:
             fail(f"no leader was elected; the logs are {plan.data_dir}/*.log")
-        _say_where(state.urls, plan.data_dir, leader, state.ca_file)
+        _print_addresses(state.urls, plan.data_dir, leader, state.ca_file)
         return 0
     _check_ports(plan)
     plan.data_dir.mkdir(parents=True, exist_ok=True)
@@ -323,9 +334,9 @@ def _detached(plan: Plan) -> int:
         for ordinal in range(plan.nodes):
             say(_last_line(plan.data_dir / f"kvnode-{ordinal}.log"))
         return 1
-    supervisor.returncode = 0  # it outlives this process on purpose: Popen must not warn about it
-    _say_where(urls(plan), plan.data_dir, leader, plan.ca_file)
-    say(f"logs: {plan.data_dir}/*.log; kvnode dev stop --data-dir {plan.data_dir} ends it")
+    supervisor.returncode = 0  # it outlives this process on purpose, so Popen must not warn
+    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file)
+    say(f"logs: {plan.data_dir}/*.log; to stop: kvnode dev stop --data-dir {plan.data_dir}")
     return 0
 
 
@@ -335,13 +346,13 @@ def _last_line(log: Path) -> str:
         lines = log.read_text(errors="replace").splitlines()
     except OSError:
         lines = []
-    return f"{log.stem}: {lines[-1] if lines else 'it said nothing'}"
+    return f"{log.stem}: {lines[-1] if lines else 'no output'}"
 
 
 async def _leader_while(
     supervisor: subprocess.Popen[bytes], addresses: Sequence[str], ca_file: str
 ) -> str:
-    """Wait for a leader, but not longer than the supervisor lives or ``_LEADER_S``."""
+    """Wait for a leader. Return an empty name if the supervisor exits or ``_LEADER_S`` passes."""
     search = asyncio.create_task(_leader(addresses, ca_file))
     deadline = time.monotonic() + _LEADER_S
     while not search.done() and supervisor.poll() is None and time.monotonic() < deadline:
@@ -364,13 +375,13 @@ async def _leader(addresses: Sequence[str], ca_file: str) -> str:
         await asyncio.sleep(0.1)
 
 
-async def _look(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tuple[RaftPeer, ...]]:
-    """Return which nodes answer, and the Raft group as the first that knows a leader sees it."""
+async def _probe(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tuple[RaftPeer, ...]]:
+    """Return the responding addresses, and the Raft peers from the first node that knows a leader."""
     tls, token = ClientTls(ca_file=ca_file), token_of_environment()
 
     async def ask(address: str) -> tuple[RaftPeer, ...] | None:
         async with KvnodeClient(
-            address, timeout_s=_ANSWER_S, tls=tls, token=token, patient=False
+            address, timeout_s=_PROBE_TIMEOUT_S, tls=tls, token=token, patient=False
         ) as client:
             try:
                 await client.requester.ask("GET", "/health/live", safe=True)
@@ -379,23 +390,23 @@ async def _look(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tupl
             with suppress(KvnodeError):
                 try:
                     return await client.raft_peers(stale=True)
-                except PermissionDenied:  # the group is hidden, who leads is not
+                except PermissionDenied:  # ACLs hide the peer list, but not who the leader is
                     return await _itself_if_leader(client)
             return ()
 
     seen = await asyncio.gather(*map(ask, addresses))
-    answering = [
+    responding = [
         address for address, peers in zip(addresses, seen, strict=True) if peers is not None
     ]
     groups = (peers for peers in seen if peers and any(peer.leader for peer in peers))
-    return answering, next(groups, ())
+    return responding, next(groups, ())
 
 
 async def _itself_if_leader(client: KvnodeClient) -> tuple[RaftPeer]:
-    """Return the node that is asked.
+    """Return the queried node as the only peer.
 
     Raises:
-        KvnodeError: It does not lead.
+        KvnodeError: The node is not the leader.
     """
     deadline = asyncio.get_running_loop().time() + 1.0
     reply = await client.requester.ask("GET", "/health/leader", safe=True, deadline=deadline)
@@ -403,14 +414,14 @@ async def _itself_if_leader(client: KvnodeClient) -> tuple[RaftPeer]:
     return (RaftPeer(name=name, node_id="", address="", leader=True, voter=True, last_index=0),)
 
 
-def _say_where(addresses: Sequence[str], data_dir: Path, leader: str, ca_file: str) -> None:
+def _print_addresses(addresses: Sequence[str], data_dir: Path, leader: str, ca_file: str) -> None:
     first, curl = addresses[0], f"curl --cacert {ca_file}" if ca_file else "curl"
     lines = [
         f"{len(addresses)} node{'s' * (len(addresses) > 1)}, {leader} leads, data in {data_dir}:"
     ]
     lines += [f"  kvnode-{i}  {address}" for i, address in enumerate(addresses)]
     lines += [
-        f"web page: {first}/ui/",
+        f"web UI: {first}/ui/",
         "try:",
         f"  {curl} -X POST -d hello {first}/kv/greeting",
         f"  {curl} {addresses[-1]}/kv/greeting",

@@ -1,4 +1,4 @@
-"""``kvnode kv export`` and ``import``: keys in files, in the forms that people keep configuration in."""
+"""``kvnode kv export`` and ``import``: move keys to and from common configuration file formats."""
 
 from __future__ import annotations
 
@@ -17,52 +17,53 @@ from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finis
 from kvnode.formats import Form, Item, read, write
 from kvnode.formats.folders import read_folder
 
-DryRun = Annotated[
-    bool, typer.Option("--dry-run", help="Only print which keys would be changed, and how.")
-]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without applying them.")]
 Prune = Annotated[
-    bool, typer.Option("--prune", help="Remove the keys below the prefix that are not in it.")
+    bool,
+    typer.Option("--prune", help="Delete the keys under the prefix that are not in the input."),
 ]
 
 
 def export(
     cluster: Cluster,
-    prefix: Annotated[str, typer.Argument(help="What the keys begin with; empty: all.")] = "",
+    prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     form: Annotated[
         Form,
         typer.Option(
-            "--format", help="Form of the file; in all but consul, names begin after PREFIX."
+            "--format", help="Output format. All formats except consul strip PREFIX from the keys."
         ),
     ] = Form.consul,
     stale: Stale = False,
 ) -> None:
-    """Print keys with values, as JSON in the format of consul kv export or in another form.
+    """Export keys and values, in the JSON format of consul kv export or in another format.
 
-    It is the state of one moment, unless it is too large for one answer: then it is read page by page, which
-    is said on stderr. A form that cannot hold a key or its value unchanged is refused; only Consul's has empty
-    folders. Sessions and locks are not in it; kvnode snapshot save has everything. kvnode sync --once writes a folder.
+    The export is a point-in-time view. If it is too large for one response, it is read page by page,
+    with a warning on stderr. The command fails if the format cannot represent a key or value exactly.
+    Only the consul format includes empty folders. Sessions and locks are not exported; use kvnode
+    snapshot save for a full backup. To write a directory, use kvnode sync --once.
 
     Examples: kvnode kv export app/ > app.json · kvnode kv export --format yaml app/ > app.yaml ·
     kvnode kv export --format configmap app/ | kubectl apply -f -
-    """  # noqa: E501
+    """
     pairs = cluster.ask(lambda kv: read_all(kv, prefix, consistency(stale)))
     if form is Form.consul:
         emit(write([Item(p.key, p.value, p.flags) for p in pairs], form))
         if odd := sum("\ufffd" in pair.key for pair in pairs):
             say(
-                f"keys with bytes that are no UTF-8 have other names in JSON: {odd}; see kvnode snapshot save"
+                f"keys that are not valid UTF-8 were renamed in the JSON: {odd}; see kvnode "
+                "snapshot save"
             )
         return
     pairs = [pair for pair in pairs if pair.value or not pair.key.endswith("/")]
     if not pairs:
-        fail(f"there are no keys below {prefix!r}")
+        fail(f"no keys under {prefix!r}")
     items = [Item(pair.key.removeprefix(prefix), pair.value) for pair in pairs]
     try:
         emit(write(items, form, name=prefix.strip("/").rpartition("/")[2]))
     except ValueError as error:
         fail(str(error))
     if flagged := sum(pair.flags != 0 for pair in pairs):
-        say(f"flags are not in it: {flagged} keys have some")
+        say(f"this format omits flags, which {flagged} keys have")
 
 
 def import_(
@@ -70,27 +71,30 @@ def import_(
     data: Annotated[
         list[str] | None,
         typer.Argument(
-            help="Files, folders, key=value, or JSON itself; - reads stdin: the default."
+            help="Files, directories, key=value pairs or inline JSON. Default: - (stdin)."
         ),
     ] = None,
-    prefix: Annotated[str, typer.Option("--prefix", help="Put this before every key.")] = "",
+    prefix: Annotated[str, typer.Option("--prefix", help="Prefix to add to every key.")] = "",
     form: Annotated[
         Form | None,
-        typer.Option("--format", help="Form of the files. Not given: by their names and content."),
+        typer.Option(
+            "--format", help="Input format. Default: detected from the file name and content."
+        ),
     ] = None,
     dry_run: DryRun = False,
     prune: Prune = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Store the keys of an export, a folder, or a file of configuration. Other keys are left alone.
+    """Import keys from an export, a directory or a configuration file. Other keys are left unchanged.
 
-    Reads .env, .properties, .ini, YAML, TOML, JSON, ConfigMaps, Secrets and Consul's exports. Names within names
-    are joined by slashes. All is read and checked before the first key is stored, in one transaction if it fits;
-    if not, that is said, and what was stored before a failure stays.
+    Reads .env, .properties, .ini, YAML, TOML, JSON, ConfigMaps, Secrets and Consul exports. Nested
+    names are joined with slashes. All input is validated first, and then written in one transaction if
+    it fits. Otherwise the command warns and writes the keys separately, so a failure leaves a partial
+    import.
 
     Examples: kvnode kv import @app.json · kvnode kv import --prefix app/ settings.yaml color=red ·
     kvnode kv import --prefix app/ --prune --dry-run ./config · consul kv export app/ | kvnode kv import
-    """  # noqa: E501
+    """
     found = {item.key: item for given in data or ["-"] for item in _items(given, form)}
     store(cluster, list(found.values()), prefix, output, dry_run=dry_run, prune=prune)
 
@@ -104,34 +108,34 @@ def store(
     dry_run: bool,
     prune: bool,
 ) -> None:
-    """Write items below a prefix, or say what that would change."""
+    """Write items under a prefix, or print the changes of a dry run."""
     if prune and not (prefix.endswith("/") and items):
-        # Without the slash, keys of other names would go, too: apple/ with app.
-        fail("--prune needs a prefix that ends in a slash, and something to keep below it", code=2)
+        # Without the slash, pruning app would also delete apple/.
+        fail("--prune requires a prefix that ends in a slash, and at least one key to keep", code=2)
     items = [item._replace(key=prefix + item.key) for item in items]
     if not (dry_run or prune):
         cluster.ask(lambda kv: write_all(kv, items))
         finish(output, f"imported {len(items)} keys", written=len(items))
         return
-    below = prefix if prune else _common_start([item.key for item in items])
+    below = prefix if prune else _common_prefix([item.key for item in items])
     present = cluster.ask(lambda kv: read_all(kv, below, "default"))
     planned = plan(items, present, prune=prefix if prune else None)
     if dry_run:
         _show(planned, output)
         return
-    say(f"removing {len(planned.removed)} keys below {prefix}")
+    say(f"removing {len(planned.removed)} keys under {prefix}")
     cluster.ask(lambda kv: write_all(kv, planned.written, planned.removed))
     finish(
         output,
-        f"imported {len(planned.written)} keys; {planned.same} were the same",
+        f"imported {len(planned.written)} keys; {planned.same} unchanged",
         written=len(planned.written),
         removed=len(planned.removed),
         same=planned.same,
     )
 
 
-def _common_start(keys: Sequence[str]) -> str:
-    """Return what all keys begin with, as far as a path can name it."""
+def _common_prefix(keys: Sequence[str]) -> str:
+    """Return the common prefix of the keys, without trailing dots, which a URL path cannot end in."""
     first, last = min(keys, default=""), max(keys, default="")
     same = next((at for at, (a, b) in enumerate(zip(first, last, strict=False)) if a != b), None)
     return first[:same].rstrip(".")
@@ -151,19 +155,19 @@ def _show(planned: Plan, output: Output) -> None:
     emit("".join(f"{sign} {key}\n" for key, sign in rows).encode(errors="surrogateescape"))
     say(
         f"would add {len(planned.added)} keys, change {len(planned.changed)}, "
-        f"remove {len(planned.removed)}; {planned.same} are the same"
+        f"remove {len(planned.removed)}; {planned.same} unchanged"
     )
 
 
 def _items(given: str, form: Form | None) -> Sequence[Item]:
-    """Read what one argument stands for; a file is meant also when its @ is missing."""
+    """Read the items of one argument. The @ before a file name is optional."""
     if given == "-" or given.strip()[:1] in ("", "[", "{"):
         return _parsed(given_bytes(given), "", form)
     name = given.removeprefix("@")
     place = path(name)
     key, equals, value = given.partition("=")
     try:
-        # Not Path.exists: a long value is no name, and raises.
+        # Path.exists would raise for a value that is too long for a file name.
         if equals and key and name == given and not os.path.exists(place):
             return [Item(key, value.encode(errors="surrogateescape"))]
         if place.is_dir():
@@ -177,11 +181,11 @@ def _parsed(content: bytes, name: str, form: Form | None) -> Sequence[Item]:
     try:
         return read(content, name, form)
     except ValueError as error:
-        fail(f"{name}: {error}" if name else f"this is no export: {error}", code=2)
+        fail(f"{name}: {error}" if name else f"not a valid export: {error}", code=2)
 
 
 def folder_items(folder: Path) -> Sequence[Item]:
-    """Return a folder's files as keys."""
+    """Return the files in a directory as keys, or exit with 2."""
     try:
         return read_folder(folder)
     except (ValueError, OSError) as error:

@@ -16,14 +16,25 @@ from kvnode.kubernetes import ApiServer
 if TYPE_CHECKING:
     from kvnode.kubernetes.secrets import CertificateRequest, Secrets
 
-app = typer.Typer(help="For Jobs of the Helm chart, inside a pod.", no_args_is_help=True)
+app = typer.Typer(
+    help="Commands that the Helm chart's Jobs run inside a pod.", no_args_is_help=True
+)
 
-_Api = Annotated[str, typer.Option("--kubernetes-api", help="API server; empty: the pod's.")]
+_Api = Annotated[
+    str,
+    typer.Option(
+        "--kubernetes-api", help="URL of the API server. Default: the in-cluster address."
+    ),
+]
 _Credentials = Annotated[
-    str, typer.Option("--kubernetes-credentials", help="Folder of the service account.")
+    str,
+    typer.Option(
+        "--kubernetes-credentials", help="Directory with the service account's credentials."
+    ),
 ]
 _Namespace = Annotated[
-    str, typer.Option("--kubernetes-namespace", help="Empty: the service account's.")
+    str,
+    typer.Option("--kubernetes-namespace", help="Namespace. Default: that of the service account."),
 ]
 _ACCOUNT = SETTINGS["kubernetes_credentials"].default
 
@@ -36,19 +47,22 @@ def _group() -> None:
 @app.command("ensure-secrets")
 def ensure_secrets(
     tls_secret: Annotated[
-        str, typer.Option("--tls-secret", help="Secret for the pods' certificate; empty: none.")
+        str, typer.Option("--tls-secret", help="Name of the Secret for the pods' certificate.")
     ] = "",
     tls_name: Annotated[
         list[str] | None,
-        typer.Option("--tls-name", help="DNS name or address it is for. Again for each."),
+        typer.Option("--tls-name", help="DNS name or IP address for the certificate; repeatable."),
     ] = None,
     tls_days: Annotated[
-        int, typer.Option("--tls-days", min=1, max=3650, help="For how many days it is good.")
+        int,
+        typer.Option("--tls-days", min=1, max=3650, help="Validity of the certificate in days."),
     ] = 90,
     peer_secret: Annotated[
-        str, typer.Option("--peer-secret", help="Secret for what peers prove; empty: none.")
+        str, typer.Option("--peer-secret", help="Name of the Secret for the peer secret.")
     ] = "",
-    peer_secret_key: Annotated[str, typer.Option("--peer-secret-key", help="Its key.")] = "secret",
+    peer_secret_key: Annotated[
+        str, typer.Option("--peer-secret-key", help="Key of the peer secret in that Secret.")
+    ] = "secret",
     statefulset: Annotated[
         str,
         typer.Option(
@@ -57,21 +71,21 @@ def ensure_secrets(
         ),
     ] = "",
     token_secret: Annotated[
-        str, typer.Option("--token-secret", help="Secret for access tokens; empty: none.")
+        str, typer.Option("--token-secret", help="Name of the Secret for ACL tokens.")
     ] = "",
     token_key: Annotated[
         list[str] | None,
-        typer.Option("--token-key", help="Key of a token in it. Again for each."),
+        typer.Option("--token-key", help="Key of a token in that Secret; repeatable."),
     ] = None,
     api: _Api = "",
     folder: _Credentials = _ACCOUNT,
     namespace: _Namespace = "",
     output: OutputOption = Output.text,
 ) -> None:
-    """Make Secrets that are not there, and a new certificate when the old one comes to its end.
+    """Create missing Secrets, and renew the certificate if it is about to expire.
 
-    What is there is kept: running it again changes nothing. The CA's key is in a Secret of its own
-    (the name with -ca at its end), which no pod mounts.
+    The command is idempotent: existing Secrets are kept. The CA's key is stored in a separate Secret
+    with the suffix -ca, which no pod mounts.
 
     Examples: kvnode kubernetes ensure-secrets --peer-secret kv-peers ·
     kvnode kubernetes ensure-secrets --tls-secret kv-tls --tls-name localhost --tls-name '*.kv.default.svc'
@@ -88,9 +102,9 @@ def ensure_secrets(
         kubernetes_statefulset=statefulset,
     )
     if not (tls_secret or peer_secret or token_secret):
-        fail("give --tls-secret, --peer-secret or --token-secret", code=2)
+        fail("specify --tls-secret, --peer-secret or --token-secret", code=2)
     if token_secret and not token_key:
-        fail("--token-secret needs a --token-key", code=2)
+        fail("--token-secret requires --token-key", code=2)
     request = CertificateRequest(tls_secret, f"{tls_secret}-ca", tls_name or (), tls_days)
     is_running = bool(statefulset) and asyncio.run(ApiServer(config).find_scale()) is not None
     secrets = Secrets(ApiServer(config))
@@ -132,11 +146,15 @@ async def _ensure(
 @app.command("scale-down")
 def scale_down_command(
     cluster: Cluster,
-    statefulset: Annotated[str, typer.Option("--statefulset", help="Its name.")],
-    to: Annotated[int, typer.Option("--to", min=1, help="How many pods there will be.")],
+    statefulset: Annotated[str, typer.Option("--statefulset", help="Name of the StatefulSet.")],
+    to: Annotated[int, typer.Option("--to", min=1, help="Number of pods after the scale-down.")],
     readmit_after: Annotated[
         float,
-        duration_option("--readmit-after", most=3600, help="For so long the names stay out."),
+        duration_option(
+            "--readmit-after",
+            most=3600,
+            help="How long the removed nodes are barred from rejoining.",
+        ),
     ] = 300.0,
     api: _Api = "",
     folder: _Credentials = _ACCOUNT,
@@ -144,10 +162,11 @@ def scale_down_command(
     timeout: WholeTimeout = 120.0,
     output: OutputOption = Output.text,
 ) -> None:
-    """Remove the members that go when a StatefulSet gets smaller, ahead of that.
+    """Remove the surplus members before a StatefulSet is scaled down.
 
-    The API server says how large it is now. Where there is none yet, or it does not get smaller, nothing is
-    done, and the cluster need not answer. Otherwise as kvnode operator scale.
+    The current size comes from the API server. If the StatefulSet does not exist or is not shrinking,
+    the command does nothing and does not contact the cluster. Otherwise it works like kvnode operator
+    scale.
 
     Example: kvnode kubernetes scale-down --statefulset kv-kvnode --to 3
     """

@@ -33,14 +33,20 @@ app = typer.Typer(
     epilog="Examples: kvnode kv put app/db postgres · kvnode kv get app/db · kvnode kv list app/",
 )
 
-Key = Annotated[str, typer.Argument(help="The key, such as app/db/password; no leading slash.")]
+Key = Annotated[str, typer.Argument(help="Key, such as app/db/password, without a leading slash.")]
 Stale = Annotated[
-    bool, typer.Option("--stale", help="Ask this node's own state, even without a leader.")
+    bool,
+    typer.Option(
+        "--stale",
+        help="Read the node's local state, which works without a leader but may be stale.",
+    ),
 ]
 Cas = Annotated[
     int | None,
     typer.Option(
-        "--cas", min=0, help="Only if the key's modify index is this; 0: only if missing."
+        "--cas",
+        min=0,
+        help="Compare-and-set: only if the key has this modify index. 0: only if it does not exist.",
     ),
 ]
 
@@ -50,33 +56,37 @@ def get(
     cluster: Cluster,
     key: Key = "",
     raw: Annotated[
-        bool, typer.Option("--raw", help="Print the value's bytes: the default.")
+        bool, typer.Option("--raw", help="Print only the value's bytes (the default).")
     ] = False,
-    detailed: Annotated[bool, typer.Option("--detailed", help="Print everything known.")] = False,
+    detailed: Annotated[
+        bool, typer.Option("--detailed", help="Also print the key's metadata.")
+    ] = False,
     recurse: Annotated[
-        bool, typer.Option("--recurse", help="Print all keys that begin with KEY, as a tree.")
+        bool, typer.Option("--recurse", help="Print all keys with the prefix KEY as a tree.")
     ] = False,
     stale: Stale = False,
     as_of: Annotated[
         int | None,
-        typer.Option("--as-of", min=0, help="As it was at this index, see kvnode kv history."),
+        typer.Option(
+            "--as-of", min=0, help="Read the key as of this index; see kvnode kv history."
+        ),
     ] = None,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print a key's value, byte for byte. Exit code 1 when there is no such key.
+    """Print the value of a key, byte for byte. Exits with 1 if the key does not exist.
 
     Examples: kvnode kv get app/db · kvnode kv get --detailed app/db · kvnode kv get cert > cert.pem ·
     kvnode kv get --as-of 4711 app/db · kvnode kv get --recurse app/
     """
     if recurse:
         if as_of is not None:
-            fail("--recurse and --as-of exclude each other", code=2)
+            fail("--recurse and --as-of are mutually exclusive", code=2)
         _print_tree(
             key, cluster.ask(lambda kv: kv.list(key, consistency=consistency(stale))), output
         )
         return
     if not key:
-        fail("a key is missing; --recurse shows all", code=2)
+        fail("missing key; use --recurse to print all keys", code=2)
     pair = cluster.ask(
         lambda kv: (
             kv.get(key, consistency=consistency(stale), ttl=detailed or output is Output.json)
@@ -109,7 +119,7 @@ def _print_tree(prefix: str, pairs: Sequence[KVPair], output: Output) -> None:
 
 
 class _Put(Command):
-    """``put``: the value may be any text."""
+    """The ``put`` command, whose value may look like an option."""
 
     any_text = True
     enough = frozenset({"--add", "--cas"})
@@ -122,37 +132,41 @@ def put(
     value: Annotated[
         str,
         typer.Argument(
-            help="The value; - reads it from stdin, @FILE from a file. One that looks like an option of this "
-            "command goes behind --."
+            help="Value; - reads stdin and @FILE reads a file. Put -- before a value that looks "
+            "like an option of this command."
         ),
     ] = "",
-    flags: Annotated[int, typer.Option("--flags", min=0, help="A number kept beside it.")] = 0,
+    flags: Annotated[
+        int, typer.Option("--flags", min=0, help="Unsigned integer to store with the value.")
+    ] = 0,
     cas: Cas = None,
     ttl: Annotated[
         float | None,
-        duration_option("--ttl", help="Delete the key after so long: 30s, 1h30m."),
+        duration_option("--ttl", help="Delete the key after this time, such as 30s or 1h30m."),
     ] = None,
     add: Annotated[
         int | None,
-        typer.Option("--add", help="Add this to the number that is stored, and print the result."),
+        typer.Option(
+            "--add", help="Atomically add this to the stored number, and print the result."
+        ),
     ] = None,
     output: OutputOption = Output.text,
 ) -> None:
-    """Store a value. Exit code 1 when --cas did not fit.
+    """Store a value. Exits with 1 if the compare-and-set fails.
 
     Examples: kvnode kv put app/db postgres · kvnode kv put cert @cert.pem · date | kvnode kv put now - ·
     kvnode kv put --cas 0 app/lock me · kvnode kv put --ttl 60 app/up yes · kvnode kv put --add 1 app/visits
     """
     if add is not None:
         if value or flags:
-            fail("--add takes neither a value nor --flags", code=2)
+            fail("--add cannot be combined with a value or --flags", code=2)
         number = cluster.ask(lambda kv: kv.add(key, add, cas=cas, ttl_s=ttl))
-        _counted(number, f"not changed: {key} has another modify index", output)
+        _print_number(number, f"not changed: {key} has a different modify index", output)
         return
     data = given_bytes(value)
     written = cluster.ask(lambda kv: kv.put(key, data, flags=flags, cas=cas, ttl_s=ttl))
-    refused = "" if written else f"not stored: {key} has another modify index"
-    finish(output, f"stored {key}", refused)
+    failure = "" if written else f"not stored: {key} has a different modify index"
+    finish(output, f"stored {key}", failure)
 
 
 @app.command("delete")
@@ -160,47 +174,54 @@ def delete(
     cluster: Cluster,
     key: Key,
     recurse: Annotated[
-        bool, typer.Option("--recurse", help="Delete every key that begins with KEY.")
+        bool, typer.Option("--recurse", help="Delete all keys with the prefix KEY.")
     ] = False,
     cas: Cas = None,
     output: OutputOption = Output.text,
 ) -> None:
-    """Delete a key, or all keys with a prefix. Deleting what is not there is a success.
+    """Delete a key, or all keys with a prefix. Deleting a missing key succeeds.
 
     Examples: kvnode kv delete app/db · kvnode kv delete --recurse app/
     """
     if recurse and cas is not None:
-        fail("--recurse and --cas exclude each other", code=2)
+        fail("--recurse and --cas are mutually exclusive", code=2)
     written = cluster.ask(lambda kv: kv.delete_tree(key) if recurse else kv.delete(key, cas=cas))
-    refused = "" if written else f"not deleted: {key} has another modify index"
-    finish(output, deleted(key, recurse=recurse), refused)
+    failure = "" if written else f"not deleted: {key} has a different modify index"
+    finish(output, deleted(key, recurse=recurse), failure)
 
 
 @app.command("list")
 def list_(
     cluster: Cluster,
-    prefix: Annotated[str, typer.Argument(help="What the keys begin with; empty: all.")] = "",
+    prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     separator: Annotated[
         str,
-        typer.Option("--separator", help="Cut keys after the first one that follows the prefix."),
+        typer.Option(
+            "--separator",
+            help="Group keys by truncating them after the first separator that follows the prefix.",
+        ),
     ] = "",
     detailed: Annotated[
-        bool, typer.Option("--detailed", help="Print sizes and indexes beside the keys.")
+        bool, typer.Option("--detailed", help="Also print sizes, flags, indexes and sessions.")
     ] = False,
     limit: Annotated[
         int | None,
-        typer.Option("--limit", min=1, help="At most so many; says on stderr when there are more."),
+        typer.Option(
+            "--limit",
+            min=1,
+            help="Maximum number of keys. If more exist, stderr shows how to continue.",
+        ),
     ] = None,
     after: Annotated[
         str | None,
-        typer.Option("--after", help="Only what follows this key, in the order asked for."),
+        typer.Option("--after", help="Start after this key, in the listing order."),
     ] = None,
-    reverse: Annotated[bool, typer.Option("--reverse", help="From the last to the first.")] = False,
-    count: Annotated[bool, typer.Option("--count", help="Print only how many there are.")] = False,
+    reverse: Annotated[bool, typer.Option("--reverse", help="List in descending order.")] = False,
+    count: Annotated[bool, typer.Option("--count", help="Print only the number of keys.")] = False,
     stale: Stale = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print the keys under a prefix, one per line; with --output json the values too.
+    """List the keys under a prefix, one per line. With --output json, include the values.
 
     Examples: kvnode kv list · kvnode kv list app/ --separator / · kvnode kv list app/ --output json ·
     kvnode kv list app/ --limit 100 --after app/key17 · kvnode kv list app/ --count
@@ -208,7 +229,7 @@ def list_(
     mode = consistency(stale)
     if count:
         number = cluster.ask(lambda kv: kv.count(prefix, separator=separator, consistency=mode))
-        _counted(number, "", output)
+        _print_number(number, "", output)
         return
     only_keys = bool(separator) or not (detailed or output is Output.json)
     is_paged = bool(limit) or after is not None or reverse
@@ -227,7 +248,7 @@ def list_(
             else await kv.page(prefix, **part)
         )
         if page.next_after is not None:
-            say(f"there is more: --after {shlex.quote(page.next_after)}")
+            say(f"more keys follow: --after {shlex.quote(page.next_after)}")
         return page.items
 
     found = cluster.ask(read)
@@ -242,14 +263,16 @@ def list_(
 
 _EVERYTHING = 2**32
 
-Source = Annotated[str, typer.Argument(help="The key, or with --recurse the prefix.")]
-Target = Annotated[str, typer.Argument(help="Its new name; with --recurse the new prefix.")]
+Source = Annotated[str, typer.Argument(help="Source key, or source prefix with --recurse.")]
+Target = Annotated[str, typer.Argument(help="Target key, or target prefix with --recurse.")]
 Recurse = Annotated[
-    bool, typer.Option("--recurse", help="Every key that begins with SOURCE, in one step.")
+    bool, typer.Option("--recurse", help="Apply to all keys with the prefix SOURCE.")
 ]
 Overwrite = Annotated[
     bool,
-    typer.Option("--overwrite", help="Also where there are keys already; else nothing is done."),
+    typer.Option(
+        "--overwrite", help="Overwrite existing keys. Without it, the command fails if one exists."
+    ),
 ]
 
 
@@ -262,7 +285,7 @@ def copy(
     overwrite: Overwrite = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Copy a key, or all keys with a prefix: all of them, or none.
+    """Atomically copy a key, or all keys with a prefix.
 
     Examples: kvnode kv cp app/db app/db.bak · kvnode kv cp --recurse live/ staging/
     """
@@ -279,7 +302,7 @@ def move(
     overwrite: Overwrite = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Move a key, or all keys with a prefix: all of them, or none. Locked keys are not moved.
+    """Atomically move a key, or all keys with a prefix. Locked keys cannot be moved.
 
     Examples: kvnode kv mv app/db app/database · kvnode kv mv --recurse live/ old/
     """
@@ -291,18 +314,18 @@ def _keys(count: int) -> str:
     return f"{count} key{'' if count == 1 else 's'}"
 
 
-def _counted(number: int | None, refused: str, output: Output) -> None:
-    """Print the new number; None: it was not changed."""
+def _print_number(number: int | None, failure: str, output: Output) -> None:
+    """Print a number. None means that the write was not applied: print the reason and exit with 1."""
     if output is Output.json:
         emit_json({"success": number is not None, "value": number})
     elif number is not None:
         emit(b"%d\n" % number)
     else:
-        say(f"kvnode: {refused}")
+        say(f"kvnode: {failure}")
     if number is None:
         raise typer.Exit(1)
 
 
 def consistency(stale: bool) -> Consistency:
-    """Return how fresh a read must be."""
+    """Return the consistency mode for the ``--stale`` option."""
     return "stale" if stale else "default"

@@ -17,15 +17,21 @@ def lock(
     command: Annotated[
         list[str],
         typer.Argument(
-            help="What to run: one word goes to the shell, several are run as they are."
+            help="Command to run. A single argument is run by the shell; several are executed "
+            "directly."
         ),
     ],
     limit: Annotated[
-        int, typer.Option("--limit", "-n", min=1, help="So many may hold it at a time.")
+        int,
+        typer.Option(
+            "--limit", "-n", min=1, help="Maximum number of concurrent holders (a semaphore)."
+        ),
     ] = 1,
     acquire_timeout: Annotated[
         float,
-        duration_option("--acquire-timeout", help="How long to wait for the lock; 0: for ever."),
+        duration_option(
+            "--acquire-timeout", help="How long to wait for the lock. 0 waits forever."
+        ),
     ] = 0,
     ttl: Annotated[
         float,
@@ -33,7 +39,7 @@ def lock(
             "--ttl",
             least=1,
             most=86_400,
-            help="Without a renewal for so long, others may get the lock.",
+            help="Session TTL. The lock is lost if the session is not renewed within this time.",
         ),
     ] = 15,
     lock_delay: Annotated[
@@ -41,27 +47,31 @@ def lock(
         duration_option(
             "--lock-delay",
             most=60,
-            help="For so long nobody gets the lock after its holder was cut off.",
+            help="How long the lock stays unavailable after its holder's session is invalidated.",
         ),
     ] = 15,
     label: Annotated[str, typer.Option("--label", help="Name of the session.")] = "",
     pass_stdin: Annotated[
-        bool, typer.Option("--pass-stdin", help="Let the command read this one's input.")
+        bool, typer.Option("--pass-stdin", help="Pass stdin to the command.")
     ] = False,
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Tell what happens.")] = False,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Print progress to stderr.")
+    ] = False,
 ) -> None:
-    """Wait for a lock, run a command, release the lock.
+    """Acquire a lock, run a command and release the lock.
 
-    When the lock is lost, or kvnode is killed or suspended, the command and its descendants get SIGTERM, and SIGKILL
-    five seconds later (sooner with a --ttl or --lock-delay below 10 s). Background jobs are terminated before the lock
-    is released. Signals are forwarded. The keys are those of consul lock, so the two exclude each other.
+    When the lock is lost, or kvnode is killed or suspended, the command and its descendants get
+    SIGTERM, and SIGKILL five seconds later (sooner with a --ttl or --lock-delay below 10 s). Background
+    jobs are terminated before the lock is released. Signals are forwarded. The keys are those of consul
+    lock, so the two exclude each other.
 
-    The command gets KVNODE_LOCK_KEY, KVNODE_LOCK_SESSION and, without --limit, KVNODE_LOCK_FENCING_TOKEN, which is
-    higher than that of every earlier holder. Exit code: the command's, 128 + N if signal N terminated it, 1 if the
-    lock was not acquired or was lost.
+    The command gets KVNODE_LOCK_KEY, KVNODE_LOCK_SESSION and, without --limit,
+    KVNODE_LOCK_FENCING_TOKEN, which is higher than that of every earlier holder. Exits with the
+    command's exit code, with 128 + N if signal N terminated it, or with 1 if the lock was not acquired
+    or was lost.
 
     Examples: kvnode lock locks/backup ./backup.sh · kvnode lock -n 3 locks/build -- make -j4
-    """  # noqa: E501
+    """
     code = run_locked(
         cluster.client(),
         name,

@@ -21,19 +21,21 @@ from kvnode.cli.output import (
 )
 from kvnode.client import KvnodeClient, Member, RaftPeer
 
-app = typer.Typer(help="Look after the cluster.", no_args_is_help=True)
-raft = typer.Typer(help="The Raft group: peers and leadership.", no_args_is_help=True)
+app = typer.Typer(
+    help="Operate the cluster: membership, upgrades and recovery.", no_args_is_help=True
+)
+raft = typer.Typer(help="Manage Raft peers and leadership.", no_args_is_help=True)
 app.add_typer(raft, name="raft")
 
 _ID_PART_MIN = 7
-"""So much of an id is enough, as far as a narrow terminal shows it."""
+"""The shortest accepted prefix of a node ID."""
 
 
 def members(
     cluster: Cluster,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print the nodes that the asked one knows, and who leads.
+    """List the members of the cluster and show the leader.
 
     Examples: kvnode members · kvnode members --output json --http-addr localhost:8501
     """
@@ -49,11 +51,15 @@ async def _members(kv: KvnodeClient) -> tuple[tuple[Member, ...], str]:
 def list_peers(
     cluster: Cluster,
     stale: Annotated[
-        bool, typer.Option("--stale", help="Ask this node alone, even without a leader.")
+        bool,
+        typer.Option(
+            "--stale",
+            help="Read the node's local state, which works without a leader but may be stale.",
+        ),
     ] = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print the members of the Raft group.
+    """List the Raft peers.
 
     Examples: kvnode operator raft list-peers · kvnode operator raft list-peers --stale
     """
@@ -78,45 +84,49 @@ def list_peers(
 @raft.command("transfer-leader")
 def transfer_leader(
     cluster: Cluster,
-    to: Annotated[str, typer.Option("--to", "--id", help="Name or id of the voter to lead.")] = "",
+    to: Annotated[
+        str, typer.Option("--to", "--id", help="Name or ID of the voter that becomes leader.")
+    ] = "",
     output: OutputOption = Output.text,
 ) -> None:
-    """Hand leadership to a voter; without --to, to the one that is furthest ahead.
+    """Transfer leadership to another voter, by default the most up-to-date one.
 
     Examples: kvnode operator raft transfer-leader · kvnode operator raft transfer-leader --to kvnode-1
     """
 
     async def transfer(kv: KvnodeClient) -> str | None:
-        target = _one(await kv.raft_peers(), to) if to else None
+        target = _find_peer(await kv.raft_peers(), to) if to else None
         await kv.transfer_leadership(target.node_id if target else None)
         return target.name if target else None
 
     name = cluster.ask(transfer)
-    shown = name or "the voter that is furthest ahead"
-    finish(output, f"leadership was handed to {shown}", to=name)
+    shown = name or "the most up-to-date voter"
+    finish(output, f"transferred leadership to {shown}", to=name)
 
 
 @raft.command("remove-peer")
 def remove_peer(
     cluster: Cluster,
     name: Annotated[str, typer.Option("--name", help="Name of the member.")] = "",
-    node_id: Annotated[str, typer.Option("--id", help="Id of the member.")] = "",
-    address: Annotated[str, typer.Option("--address", help="Its peer address, host:port.")] = "",
+    node_id: Annotated[str, typer.Option("--id", help="ID of the member.")] = "",
+    address: Annotated[
+        str, typer.Option("--address", help="Peer address of the member, as host:port.")
+    ] = "",
     output: OutputOption = Output.text,
 ) -> None:
-    """Remove a member for good: a node that will not come back. Its data directory is not touched.
+    """Permanently remove a member from the cluster. Its data directory is not touched.
 
-    Refused where the voters that are left and reachable would be no majority. Should the node come
-    back, it is told that it was removed, sets its data aside, and joins as a new member.
+    The request is rejected if the remaining reachable voters would not form a quorum. If the node comes
+    back, it learns of its removal, moves its old data aside and joins as a new member.
 
     Examples: kvnode operator raft remove-peer --name kvnode-4
     """
     given = [wanted for wanted in (name, node_id, address) if wanted]
     if len(given) != 1:
-        fail("give exactly one of --name, --id and --address", code=2)
+        fail("specify exactly one of --name, --id and --address", code=2)
 
     async def remove(kv: KvnodeClient) -> RaftPeer:
-        peer = _one(await kv.raft_peers(), given[0])
+        peer = _find_peer(await kv.raft_peers(), given[0])
         await kv.remove_peer(node_id=peer.node_id)
         return peer
 
@@ -128,32 +138,44 @@ def remove_peer(
 @app.command("scale")
 def scale(
     cluster: Cluster,
-    to: Annotated[int, typer.Option("--to", min=1, help="How many pods there will be.")],
+    to: Annotated[int, typer.Option("--to", min=1, help="Number of pods after the scale-down.")],
     statefulset: Annotated[
         str,
         typer.Option(
-            "--statefulset", help="Name of the StatefulSet; by default that of the voters."
+            "--statefulset",
+            help="Name of the StatefulSet. Default: derived from the voters' names.",
         ),
     ] = "",
     first_ordinal: Annotated[
-        int, typer.Option("--first-ordinal", min=0, help="spec.ordinals.start.")
+        int,
+        typer.Option(
+            "--first-ordinal",
+            min=0,
+            help="Lowest ordinal of the StatefulSet (spec.ordinals.start).",
+        ),
     ] = 0,
     readmit_after: Annotated[
         float,
-        duration_option("--readmit-after", most=3600, help="For so long the names stay out."),
+        duration_option(
+            "--readmit-after",
+            most=3600,
+            help="How long the removed nodes are barred from rejoining.",
+        ),
     ] = 300.0,
     timeout: WholeTimeout = 120.0,
     output: OutputOption = Output.text,
 ) -> None:
-    """Remove the members that a StatefulSet of this size has no place for, ahead of scaling it down.
+    """Remove the surplus members before a StatefulSet is scaled down to the given size.
 
-    One at a time from the top, and never below a majority that answers: whoever cannot be spared within the
-    time ends this with code 1, and nothing is lost. The nodes stop; their names stay out for a while, so that
-    they do not come back before the StatefulSet is smaller. Nothing to remove is success.
+    Members are removed one at a time, highest ordinal first, and only while a reachable quorum remains.
+    If one cannot be removed safely within the timeout, the command exits with 1 and no data is lost.
+    Removed nodes stop, and cannot rejoin until --readmit-after has passed. The command succeeds if
+    there is nothing to remove.
 
     Examples: kvnode operator scale --to 3 · kvnode operator scale --to 1 --statefulset kv-kvnode
     """
-    from kvnode.cli.commands.scale import scale_down  # with the store: not for kvnode members
+    # imports the store, which would slow down kvnode members
+    from kvnode.cli.commands.scale import scale_down
 
     removed = cluster.ask(
         lambda kv: scale_down(kv, to, statefulset, first_ordinal, readmit_after, timeout)
@@ -162,17 +184,20 @@ def scale(
     finish(output, shown, removed=removed)
 
 
-def _one(peers: tuple[RaftPeer, ...], wanted: str) -> RaftPeer:
-    """Find the one peer of that name, id, beginning of an id, or address.
+def _find_peer(peers: tuple[RaftPeer, ...], wanted: str) -> RaftPeer:
+    """Find the peer with the given name, ID, ID prefix or address.
 
     Raises:
-        typer.Exit: There is none, or two have this name (an old incarnation beside a new one).
+        typer.Exit: No peer matches, or several do (an old and a new incarnation have the same name).
     """
     found = [peer for peer in peers if wanted in (peer.name, peer.node_id, peer.address)]
     if not found and len(wanted) >= _ID_PART_MIN:
         found = [peer for peer in peers if peer.node_id.startswith(wanted.rstrip("…"))]
     if not found:
-        fail(f"no such member: {wanted}; there are {', '.join(peer.name for peer in peers)}")
+        fail(f"no such member: {wanted}; the members are {', '.join(peer.name for peer in peers)}")
     if len(found) > 1:
-        fail(f"{wanted} is not one member: {', '.join(peer.node_id for peer in found)}; give --id")
+        fail(
+            f"{wanted} matches several members: {', '.join(peer.node_id for peer in found)}; use "
+            "--id"
+        )
     return found[0]

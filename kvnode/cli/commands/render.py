@@ -1,4 +1,4 @@
-"""``kvnode render``: a file made of a template and keys."""
+"""``kvnode render``: generates a file from a template and keys."""
 
 from __future__ import annotations
 
@@ -26,25 +26,28 @@ _NOTHING: Final = object()
 
 def render(
     cluster: Cluster,
-    template: Annotated[str, typer.Argument(help="File with a Jinja2 template.")],
-    output: Annotated[str, typer.Argument(help="File to write; not given: print it.")] = "",
+    template: Annotated[str, typer.Argument(help="Path of the Jinja2 template.")],
+    output: Annotated[str, typer.Argument(help="File to write. Default: stdout.")] = "",
     watch: Annotated[
-        bool, typer.Option("--watch", help="Write it again whenever a key in it changes.")
+        bool,
+        typer.Option("--watch", help="Render again whenever a key that the template uses changes."),
     ] = False,
     command: Annotated[
-        str, typer.Option("--run", help="Command for the shell, after the file has changed.")
+        str, typer.Option("--run", help="Shell command to run after the file has changed.")
     ] = "",
 ) -> None:
-    """Write a file from a Jinja2 template, in one step; its mode stays.
+    """Render a Jinja2 template with values from the store.
 
-    key("app/db/host") is a key's text, key("app/port", "80") has a default. keys("app/users/") has all below a
-    prefix: the rest of each name with its text. env is the environment. What is not there is an error, and the
-    file stays as it is.
+    In the template, key("app/db/host") is the value of a key, and key("app/port", "80") adds a default.
+    keys("app/users/") maps the keys under a prefix, with the prefix removed, to their values. env holds
+    the environment variables. The file is replaced atomically and keeps its mode. A missing key or
+    variable is an error and leaves the file unchanged.
 
-    Examples: kvnode render app.conf.j2 · kvnode render --watch --run 'nginx -s reload' site.j2 /etc/nginx/site.conf
-    """  # noqa: E501
+    Examples: kvnode render app.conf.j2 · kvnode render --watch --run 'nginx -s reload' site.j2
+    /etc/nginx/site.conf
+    """
     if not output and (watch or command):
-        fail("--watch and --run need a file to write", code=2)
+        fail("--watch and --run require an output file", code=2)
     if watch:
         end_by_signal()
     asyncio.run(_render(cluster, path(template), output, watch=watch, command=command))
@@ -57,12 +60,12 @@ async def _render(
         follower = Follower(kv, lasting=watch)
         while True:
             try:
-                text = await _text(template, follower)
+                text = await _render_template(template, follower)
                 is_new = bool(output) and replace(path(output), text.encode())
             except (ValueError, OSError) as error:
                 if not (watch and follower.has_read):
                     fail(reason(error))
-                say(f"kvnode: {reason(error)}; {output} stays as it is")
+                say(f"kvnode: {reason(error)}; {output} is unchanged")
                 is_new = False
             else:
                 if not output:
@@ -80,7 +83,7 @@ async def _run(command: str, *, is_last: bool) -> None:
         return
     code = await run_handler(command_line([command]), os.environ)
     if code:
-        say(f"kvnode: {command} ended with {code}")
+        say(f"kvnode: {command} exited with {code}")
         if is_last:
             raise typer.Exit(code)
 
@@ -93,22 +96,22 @@ class _Unread(Exception):
         self.place = place
 
 
-async def _text(template: Path, follower: Follower) -> str:
-    """Fill in a template; every key that it asks for is read, and followed from then on.
+async def _render_template(template: Path, follower: Follower) -> str:
+    """Render a template. Every key that it uses is read, and watched from then on.
 
     Raises:
-        ValueError: It is no template, or something that it names is not there.
+        ValueError: The template is invalid, or uses a key or variable that does not exist.
     """
     environment = _environment(template.parent)
     while True:
         try:
-            return _filled(template, environment, follower)
+            return _render_once(template, environment, follower)
         except _Unread as unread:
             await follower.pairs(unread.place)
 
 
 def _environment(folder: Path) -> Any:
-    """Return what reads the templates of a folder, each once."""
+    """Return a Jinja2 environment that loads and caches the templates in a directory."""
     import jinja2
 
     return jinja2.Environment(
@@ -120,7 +123,7 @@ def _environment(folder: Path) -> Any:
     )
 
 
-def _filled(template: Path, environment: Any, follower: Follower) -> str:
+def _render_once(template: Path, environment: Any, follower: Follower) -> str:
     import jinja2
 
     def pairs(place: Place) -> Sequence[KVPair]:
@@ -134,7 +137,7 @@ def _filled(template: Path, environment: Any, follower: Follower) -> str:
         if found:
             return _decoded(found[0])
         if default is _NOTHING:
-            raise ValueError(f"there is no key {name}")
+            raise ValueError(f"no such key: {name}")
         return default
 
     def keys(prefix: str) -> dict[str, str]:
@@ -142,8 +145,8 @@ def _filled(template: Path, environment: Any, follower: Follower) -> str:
         return {pair.key.removeprefix(prefix): _decoded(pair) for pair in found}
 
     try:
-        made = environment.get_template(template.name)
-        return str(made.render(key=key, keys=keys, env=dict(os.environ)))
+        loaded = environment.get_template(template.name)
+        return str(loaded.render(key=key, keys=keys, env=dict(os.environ)))
     except jinja2.TemplateSyntaxError as error:
         raise ValueError(
             f"{error.name or template}, line {error.lineno}: {error.message}"
@@ -151,7 +154,7 @@ def _filled(template: Path, environment: Any, follower: Follower) -> str:
     except jinja2.TemplateError as error:
         raise ValueError(f"{template}: {error.message}") from error
     except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError) as error:
-        # The template's own mistake, perhaps only with the present values.
+        # An error in the template, which may occur only with the current values.
         raise ValueError(f"{template}: {type(error).__name__}: {error}") from error
 
 
@@ -159,22 +162,23 @@ def _decoded(pair: KVPair) -> str:
     try:
         return pair.value.decode()
     except UnicodeDecodeError:
-        pass  # not chained: the error holds the value
-    raise ValueError(f"{pair.key} holds bytes that are no text")
+        pass  # not chained, because the exception contains the value
+    raise ValueError(f"the value of {pair.key} is not valid UTF-8")
 
 
 def replace(file: Path, content: bytes) -> bool:
-    """Replace a file in one step, and keep its mode and owner; False if it has this content already.
+    """Replace a file atomically, keeping its mode and owner. Return False if it already has this
+    content.
 
     Raises:
-        ValueError: It is a device or a pipe, which nobody could use any more.
-        OSError: It cannot be written; it is what it was.
+        ValueError: The path is not a regular file. Replacing a device or a pipe would break it.
+        OSError: The file cannot be written, and is unchanged.
     """
-    file = file.resolve()  # a link stays one
+    file = file.resolve()  # replace the target of a symlink, not the link
     before = file.stat() if file.exists() else None
     if before is not None:
         if not stat.S_ISREG(before.st_mode):
-            raise ValueError(f"{file} is no file")
+            raise ValueError(f"{file} is not a regular file")
         if file.read_bytes() == content:
             return False
     fresh = file.with_name(f".{file.name}.{uuid.uuid4().hex}")
@@ -182,7 +186,7 @@ def replace(file: Path, content: bytes) -> bool:
         fresh.touch(mode=0o600 if before else 0o666, exist_ok=False)
         with fresh.open("r+b") as out:
             if before is not None:
-                with suppress(PermissionError):  # only root gives files away
+                with suppress(PermissionError):  # only root can change the owner
                     os.fchown(out.fileno(), before.st_uid, before.st_gid)
                 os.fchmod(out.fileno(), before.st_mode & 0o7777)
             out.write(content)

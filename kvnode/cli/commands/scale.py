@@ -1,4 +1,4 @@
-"""``kvnode operator scale``: remove members one by one, ahead of a smaller StatefulSet."""
+"""Removes members one by one before a StatefulSet is scaled down, for ``kvnode operator scale``."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ async def scale_down(
     readmit_s: float,
     timeout_s: float,
 ) -> list[str]:
-    """Remove the members above the new size, highest ordinal first; return their names.
+    """Remove the members above the new size, highest ordinal first, and return their names.
 
     Raises:
-        BadRequest: The StatefulSet's name is not given, and the members' names do not tell it.
+        BadRequest: The StatefulSet's name is not given and cannot be derived, or no voter would remain.
         NotNow: A member could not be removed safely within ``timeout_s``.
     """
     loop = asyncio.get_running_loop()
@@ -35,10 +35,11 @@ async def scale_down(
         try:
             peers = await kv.raft_peers()
         except NotNow as error:
-            # The node that answered may be the one just removed; behind a Service, another answers next.
+            # The request may have reached the node just removed. Behind a Service, a retry reaches
+            # another.
             if loop.time() >= deadline:
                 raise
-            say(f"asked again: {error}")
+            say(f"retrying: {error}")
             await asyncio.sleep(_PAUSE_S)
             continue
         surplus = [peer for peer in peers if scale.is_surplus(peer.name)]
@@ -50,11 +51,11 @@ async def scale_down(
         try:
             await kv.remove_peer(node_id=highest.node_id, readmit_s=readmit_s)
         except NotNow as error:
-            # Perhaps it worked: the list says so. Else the last change is not committed yet, or what
-            # is left is no majority at the moment.
+            # The removal may have succeeded, which the next listing shows. Otherwise the previous
+            # change is not committed yet, or the remaining voters do not currently form a quorum.
             if loop.time() >= deadline:
                 raise
-            say(f"{highest.name} not yet: {error}")
+            say(f"cannot remove {highest.name} yet: {error}")
             await asyncio.sleep(_PAUSE_S)
             continue
         removed.append(highest.name)
@@ -65,5 +66,8 @@ def _only_statefulset(peers: tuple[RaftPeer, ...]) -> str:
     """Return the part before the ordinal that the names of all voters have in common."""
     names = {peer.name.rpartition("-")[0] for peer in peers if peer.voter}
     if len(names) != 1 or "" in names:
-        raise BadRequest(f"--statefulset: give its name; the voters are called {sorted(names)}")
+        raise BadRequest(
+            "--statefulset: required, because it cannot be derived from the voters' names "
+            f"{sorted(names)}"
+        )
     return names.pop()

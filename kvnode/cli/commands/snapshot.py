@@ -37,21 +37,23 @@ from kvnode.client.results import RestoreReport, Skipped
 from kvnode.errors import BadArchive, BadRequest, KvnodeError
 
 app = typer.Typer(
-    help="Save, inspect and restore everything, in Consul's own archive format.",
+    help="Back up and restore the cluster, in Consul's snapshot format.",
     no_args_is_help=True,
     epilog="Examples: kvnode snapshot save backup.snap · kvnode snapshot inspect backup.snap · "
     "kvnode snapshot restore backup.snap",
 )
 
 _STATE_BYTES_MAX: Final = 1 << 40
-"""Limit for unpacking a local file, which its owner trusts."""
+"""The limit for unpacking a local file. It is generous because the user trusts the file."""
 
 _CONFIRM_S: Final = 15.0
 _TRANSFER_S: Final = 600.0
 TransferTimeout = Annotated[
     float,
     duration_option(
-        "--timeout", least=0.1, help="Time limit of each transfer to or from a node or S3: 90, 10m."
+        "--timeout",
+        least=0.1,
+        help="Timeout of each transfer to or from a node or S3, such as 90 or 10m.",
     ),
 ]
 
@@ -61,18 +63,18 @@ class Inspected(NamedTuple):
 
     meta: Meta
     size: int
-    """Bytes of the state."""
+    """The size of the unpacked state in bytes."""
     counts: Counter[int]
     bytes: Counter[int]
-    """By kind of record."""
+    """The size of the records, by record type."""
     loaded: Loaded
 
 
 def examine(file: IO[bytes], directory: str | None = None) -> Inspected:
-    """Check an archive to its last byte, and count what is in it. ``directory``: for a temporary file.
+    """Verify a whole archive and count its records. ``directory`` is where the temporary file goes.
 
     Raises:
-        BadArchive: It cannot be restored.
+        BadArchive: The archive cannot be restored.
     """
     with tempfile.TemporaryFile(dir=directory) as state:
         container = open_container(file, state, _STATE_BYTES_MAX, lambda _size: None)
@@ -90,50 +92,56 @@ def examine(file: IO[bytes], directory: str | None = None) -> Inspected:
 def save(
     cluster: Cluster,
     file: Annotated[
-        str, typer.Argument(help="Where to save it; - for standard output, s3://bucket/… for S3.")
+        str, typer.Argument(help="Destination: a file, - for stdout, or s3://bucket/….")
     ],
     keep: Annotated[
-        int, typer.Option("--keep", min=0, help="Then keep this many of an s3://… folder; 0: all.")
+        int,
+        typer.Option(
+            "--keep", min=0, help="Number of archives to retain in an S3 folder. 0 retains all."
+        ),
     ] = 0,
     keep_days: Annotated[
         int,
         typer.Option(
             "--keep-days",
             min=0,
-            help="Then delete what is older from an s3://… folder; 0: nothing.",
+            help="Delete archives older than this many days from an S3 folder. 0 retains all.",
         ),
     ] = 0,
     verified: Annotated[
         bool,
         typer.Option(
             "--verify",
-            help="First restore it into a throw-away cluster here, and compare all keys.",
+            help="Before saving, restore into a temporary local cluster and compare all keys.",
         ),
     ] = False,
     stale: Annotated[
-        bool, typer.Option("--stale", help="The asked node's own state, even without a leader.")
+        bool,
+        typer.Option(
+            "--stale",
+            help="Save the node's local state, which works without a leader but may be stale.",
+        ),
     ] = False,
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
-    """Save everything: keys, sessions and locks, at one moment.
+    """Save a point-in-time snapshot of the cluster's state.
 
-    The file appears under its name only when it is whole, checked and on the disk; a file of that name is
-    replaced then, and is left alone otherwise.
+    The file is created or replaced atomically, after the archive has been verified and synced to disk.
 
-    s3://bucket/folder/ adds an archive named by its time; inspect and restore take the newest one there.
-    Address and credentials come from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY;
-    AWS_CA_BUNDLE names the PEM file of a private CA.
+    With s3://bucket/folder/, the archive gets a timestamped name; inspect and restore use the newest
+    one in a folder. The endpoint and credentials come from AWS_ENDPOINT_URL, AWS_REGION,
+    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. AWS_CA_BUNDLE names the PEM file of a private CA.
 
     Examples: kvnode snapshot save backup.snap · kvnode snapshot save --stale rescue.snap ·
     kvnode snapshot save --keep 14 s3://backups/kvnode/
     """
     remote = Archives(file, timeout) if file.startswith(SCHEME) else None
     if (keep or keep_days) and (remote is None or not remote.is_folder):
-        fail("--keep and --keep-days are for a folder in S3: s3://bucket/folder/", code=2)
+        fail("--keep and --keep-days require a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
     saved = file
-    with _whole_file(directory) as part:
+    with _temporary_file(directory) as part:
         with progress("saving", None, in_bytes=True) as advance:
 
             def sink(piece: bytes) -> None:
@@ -148,7 +156,7 @@ def save(
         try:
             found = examine(part, directory)
         except BadArchive as error:
-            fail(f"what was received is not sound, and was not kept: {error}")
+            fail(f"the received archive is invalid and was discarded: {error}")
         if verified:
             _try_restore(part, timeout)
         part.seek(0)
@@ -183,13 +191,11 @@ def _confirm(cluster: Cluster) -> None:
 
 @app.command("inspect")
 def inspect(
-    file: Annotated[
-        str, typer.Argument(help="The archive; - reads it from stdin, s3://bucket/… from S3.")
-    ],
+    file: Annotated[str, typer.Argument(help="Archive: a file, - for stdin, or s3://bucket/….")],
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
-    """Check an archive, and print what is in it. Exit code 1 when it could not be restored.
+    """Verify an archive and print a summary of its contents. Exits with 1 if it cannot be restored.
 
     Examples: kvnode snapshot inspect backup.snap · kvnode snapshot inspect --output json backup.snap
     """
@@ -214,25 +220,25 @@ def inspect(
 
 @app.command("verify")
 def verify(
-    file: Annotated[str, typer.Argument(help="The archive; as for inspect.")],
+    file: Annotated[str, typer.Argument(help="Archive: a file, - for stdin, or s3://bucket/….")],
     restore: Annotated[
         bool,
         typer.Option(
             "--restore",
-            help="Also restore it into a throw-away cluster on this machine, and compare all keys.",
+            help="Also restore it into a temporary local cluster and compare all keys.",
         ),
     ] = False,
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
-    """Check an archive to its last byte, without a cluster. Exit code 1 when it could not be restored.
+    """Verify an archive without a cluster. Exits with 1 if it cannot be restored.
 
     Examples: kvnode snapshot verify backup.snap · kvnode snapshot verify --restore s3://backups/kvnode/
     """
     with _opened(file, timeout) as archive:
         found = _examined(archive, file)
         say(
-            f"Sound: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
+            f"Valid: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
         )
         for one in (*found.loaded.omissions, *found.loaded.acls.omissions):
             say(f"a restore would have {Skipped(*one)}")
@@ -246,14 +252,14 @@ def _try_restore(archive: IO[bytes], timeout: float) -> None:
     from kvnode.cli.children.trial_restore import try_restore
 
     count = try_restore(archive, timeout)
-    say(f"Restored into a throw-away cluster: {count} keys are the same")
+    say(f"Restored into a temporary cluster: all {count} keys match")
 
 
 @app.command("restore")
 def restore(
     cluster: Cluster,
     file: Annotated[
-        str, typer.Argument(help="The archive, of kvnode or of Consul; as for inspect.")
+        str, typer.Argument(help="kvnode or Consul archive: a file, - for stdin, or s3://bucket/….")
     ],
     once: Annotated[
         bool,
@@ -370,7 +376,7 @@ def _kinds(found: Inspected) -> list[dict[str, object]]:
 
 
 _NOT_RESTORED: Final = frozenset({5, 16})
-"""Records that a restore does not take over: tombstones and indexes of tables."""
+"""Record types that a restore ignores: tombstones and table indexes."""
 
 
 def _document(found: Inspected) -> dict[str, object]:
@@ -392,21 +398,26 @@ def _examined(archive: IO[bytes], file: str) -> Inspected:
         return examine(archive)
     except BadArchive as error:
         shown = "standard input" if file == "-" else file
-        fail(f"{shown}: {error}{_spoilt(archive)}")
+        fail(f"{shown}: {error}{_corruption_hint(archive)}")
 
 
-def _spoilt(archive: IO[bytes]) -> str:
-    """Say what a program on the way has made of an archive, if that is known."""
+def _corruption_hint(archive: IO[bytes]) -> str:
+    """Return a hint if the archive was recognizably altered by another program."""
     archive.seek(0)
     start = archive.read(512)
     if start.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE)):
-        return "; it was saved as text, as PowerShell's > does: give kvnode snapshot save the name"
-    return "; it was unpacked: gzip packs it again" if start[257:262] == b"ustar" else ""
+        return (
+            "; it was saved as text, as PowerShell's > does: pass the file name to kvnode "
+            "snapshot save"
+        )
+    return (
+        "; it was decompressed: compress it again with gzip" if start[257:262] == b"ustar" else ""
+    )
 
 
 @contextmanager
-def _whole_file(directory: str | None) -> Iterator[IO[bytes]]:
-    """Make a temporary file, which is removed unless ``_keep`` gives it a name."""
+def _temporary_file(directory: str | None) -> Iterator[IO[bytes]]:
+    """Create a temporary file, which is removed unless ``_keep`` renames it."""
     try:
         part = tempfile.NamedTemporaryFile(  # noqa: SIM115  # it may be renamed before it is closed
             dir=directory, prefix=".snapshot-", delete=False
@@ -429,11 +440,11 @@ def _copy_out(part: IO[bytes]) -> None:
         sys.stdout.buffer.flush()
     except OSError as error:  # the reader has received half an archive
         stop_output()
-        fail(f"not all of the snapshot could be written: {error.strerror}")
+        fail(f"could not write the whole snapshot: {error.strerror}")
 
 
 def _keep(part: IO[bytes], file: Path) -> None:
-    """Give a complete file its name, durably. Its mode is 0600: it may hold secrets."""
+    """Durably rename a complete file. Its mode stays 0600, because it may contain secrets."""
     os.fsync(part.fileno())
     os.rename(part.name, file)
     directory = os.open(file.resolve().parent, os.O_RDONLY)

@@ -1,4 +1,4 @@
-"""``kvnode sync``: a folder with a file for each key."""
+"""``kvnode sync``: mirrors keys into a directory, one file per key."""
 
 from __future__ import annotations
 
@@ -19,47 +19,51 @@ from kvnode.formats.folders import file_names, write_folder
 
 def sync(
     cluster: Cluster,
-    source: Annotated[str, typer.Argument(help="PREFIX of the keys; with --push the folder.")],
-    target: Annotated[str, typer.Argument(help="The folder; with --push the prefix.")],
+    source: Annotated[str, typer.Argument(help="Key prefix; with --push, the directory.")],
+    target: Annotated[str, typer.Argument(help="Directory; with --push, the key prefix.")],
     once: Annotated[
         bool,
-        typer.Option("--once", help="End when the folder is there, as an init container must."),
+        typer.Option("--once", help="Exit after the first sync, for example in an init container."),
     ] = False,
     push: Annotated[
-        bool, typer.Option("--push", help="The other way: store the folder's files as keys, once.")
+        bool,
+        typer.Option(
+            "--push", help="Reverse the direction: store the directory's files as keys, then exit."
+        ),
     ] = False,
     dry_run: DryRun = False,
     prune: Prune = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Keep a folder like the keys below a prefix: app/db/host becomes DIR/db/host.
+    """Mirror the keys under a prefix into a directory: app/db/host becomes DIR/db/host.
 
-    All files change in one step, as in a ConfigMap's volume, and nobody sees half of them. While no node answers,
-    the folder stays as it is. A key that cannot be a file's name is refused, and then nothing changes. --dry-run,
-    --prune and --output belong to --push.
+    All files are updated atomically, as in a ConfigMap volume. The directory is left unchanged while
+    the cluster is unreachable, or if a key is not a valid file name. --dry-run, --prune and --output
+    apply only to --push.
 
-    Examples: kvnode sync app/ /etc/app · kvnode sync --once app/ /etc/app · kvnode sync --push --prune ./config app/
-    """  # noqa: E501
+    Examples: kvnode sync app/ /etc/app · kvnode sync --once app/ /etc/app · kvnode sync --push --prune
+    ./config app/
+    """
     if push:
         if once:
-            fail("--push always ends; leave out --once", code=2)
+            fail("--push always runs once; omit --once", code=2)
         folder = path(source)
         if not folder.is_dir():
-            fail(f"{source} is no folder", code=2)
+            fail(f"{source} is not a directory", code=2)
         items = folder_items(folder)
-        store(cluster, items, _below(target), output, dry_run=dry_run, prune=prune)
+        store(cluster, items, _as_prefix(target), output, dry_run=dry_run, prune=prune)
         return
     if dry_run or prune:
-        fail("--dry-run and --prune belong to --push", code=2)
+        fail("--dry-run and --prune require --push", code=2)
     folder = path(target)
     if folder.exists() and not folder.is_dir():
-        fail(f"{target} is no folder", code=2)
+        fail(f"{target} is not a directory", code=2)
     if not once:
         end_by_signal()
-    asyncio.run(_mirror(cluster, _below(source), folder, once=once))
+    asyncio.run(_mirror(cluster, _as_prefix(source), folder, once=once))
 
 
-def _below(prefix: str) -> str:
+def _as_prefix(prefix: str) -> str:
     return f"{prefix.strip('/')}/" if prefix.strip("/") else ""
 
 
@@ -69,7 +73,7 @@ async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) ->
         while True:
             pairs = await follower.pairs(place)
             if once and not pairs:
-                fail(f"there are no keys below {prefix!r}")
+                fail(f"no keys under {prefix!r}")
             items = [Item(pair.key.removeprefix(prefix), pair.value) for pair in pairs]
             try:
                 files = file_names(items)
@@ -78,7 +82,7 @@ async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) ->
             except (ValueError, OSError) as error:
                 if once:
                     fail(reason(error))
-                say(f"kvnode: {reason(error)}; the folder stays as it is")
+                say(f"kvnode: {reason(error)}; the directory is unchanged")
             if once:
                 return
             await follower.changed()

@@ -14,32 +14,36 @@ CA_CERT, CA_KEY = "ca.crt", "ca.key"
 _CA_DAYS, _CERT_DAYS = 3650, 365
 
 app = typer.Typer(
-    help="Make certificates and secrets for a cluster.",
+    help="Create certificates and secrets for a cluster.",
     no_args_is_help=True,
     epilog="Examples: kvnode tls ca create · kvnode tls cert create --host kvnode-0.example · "
     "kvnode tls secret > peer-secret",
 )
-ca = typer.Typer(help="Certificate authorities.", no_args_is_help=True)
-cert = typer.Typer(help="Certificates of nodes and of clients.", no_args_is_help=True)
+ca = typer.Typer(help="Manage certificate authorities.", no_args_is_help=True)
+cert = typer.Typer(help="Manage node and client certificates.", no_args_is_help=True)
 app.add_typer(ca, name="ca")
 app.add_typer(cert, name="cert")
 
 Directory = Annotated[
     Path,
-    typer.Option("--dir", help="Where files are read and written.", file_okay=False, callback=path),
+    typer.Option(
+        "--dir", help="Directory to read and write files in.", file_okay=False, callback=path
+    ),
 ]
-Force = Annotated[bool, typer.Option("--force", help="Replace files that are there.")]
+Force = Annotated[bool, typer.Option("--force", help="Overwrite existing files.")]
 
 
 @ca.command("create")
 def create_ca(
     directory: Directory = Path(),
-    name: Annotated[str, typer.Option("--name", help="For people who read it.")] = "kvnode CA",
-    days: Annotated[int, typer.Option("--days", min=1, max=36500)] = _CA_DAYS,
+    name: Annotated[str, typer.Option("--name", help="Common name of the CA.")] = "kvnode CA",
+    days: Annotated[
+        int, typer.Option("--days", min=1, max=36500, help="Validity in days.")
+    ] = _CA_DAYS,
     force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Make an authority: ca.crt, which every node and client gets, and ca.key, which none of them needs.
+    """Create a certificate authority. Every node and client needs ca.crt; none of them needs ca.key.
 
     Examples: kvnode tls ca create · kvnode tls ca create --dir /etc/kvnode/tls --days 1825
     """
@@ -57,28 +61,33 @@ def create_cert(
             "--host",
             "--additional-dnsname",
             "--additional-ipaddress",
-            help="DNS name, *.name or IP address that the certificate is for; repeatable. "
-            "localhost and 127.0.0.1 are always in a node's.",
+            help="DNS name, wildcard (*.name) or IP address for the certificate; repeatable. A "
+            "node certificate always includes localhost and 127.0.0.1.",
         ),
     ] = None,
     client: Annotated[
-        bool, typer.Option("--client", help="For an HTTP client, which opens no peer port.")
+        bool,
+        typer.Option(
+            "--client", help="Create a certificate for an HTTP client. It is not valid for a node."
+        ),
     ] = False,
     name: Annotated[
-        str, typer.Option("--name", help="Name of the files: NAME.crt, NAME.key.")
+        str, typer.Option("--name", help="Base name of the files NAME.crt and NAME.key.")
     ] = "tls",
-    days: Annotated[int, typer.Option("--days", min=1, max=36500)] = _CERT_DAYS,
+    days: Annotated[
+        int, typer.Option("--days", min=1, max=36500, help="Validity in days.")
+    ] = _CERT_DAYS,
     directory: Directory = Path(),
     ca_file: Annotated[
-        Path | None, typer.Option("--ca", help="The authority. Not given: ca.crt in --dir.")
+        Path | None, typer.Option("--ca", help="CA certificate. Default: ca.crt in --dir.")
     ] = None,
     ca_key: Annotated[
-        Path | None, typer.Option("--key", help="Its key. Not given: ca.key in --dir.")
+        Path | None, typer.Option("--key", help="CA key. Default: ca.key in --dir.")
     ] = None,
     force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Make a certificate with its key, signed by the authority. One may serve all nodes.
+    """Create a key and a certificate signed by the CA. All nodes can share one certificate.
 
     Examples: kvnode tls cert create --host '*.kvnode-headless.default.svc.cluster.local' ·
     kvnode tls cert create --client --name alice
@@ -91,7 +100,7 @@ def create_cert(
             key=path(ca_key or directory / CA_KEY).read_bytes(),
         )
     except OSError as error:
-        fail(f"{error.filename}: {error.strerror}; `kvnode tls ca create` makes an authority")
+        fail(f"{error.filename}: {error.strerror}; create a CA with `kvnode tls ca create`")
     names = [*(hosts or []), *([] if client else ["localhost", "127.0.0.1"])]
     subject = name if client else (hosts or ["localhost"])[0]
     pair = make_certificate(authority, subject, names, days=days, server=not client)
@@ -121,19 +130,19 @@ def _write(
     *,
     force: bool,
 ) -> None:
-    """Write new files; existing ones are never overwritten.
+    """Write the files. Existing ones are overwritten only with ``force``.
 
     Raises:
-        typer.Exit: One exists already, or cannot be written.
+        typer.Exit: A file already exists or cannot be written.
     """
     from kvnode.tls.authority import write_file
 
     taken = [str(directory / name) for name in (*public, *private) if (directory / name).exists()]
     if taken and not force:
-        fail(f"{' and '.join(taken)} exist already; --force replaces them")
+        fail(f"{' and '.join(taken)} already exist; use --force to overwrite them")
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        # The key first: a node that looks in between finds a pair that does not fit, and waits.
+        # Write the key first. A node that reloads in between finds a mismatched pair and retries.
         for name, data in private.items():
             write_file(directory / name, data, private=True)
         for name, data in public.items():

@@ -1,4 +1,4 @@
-"""``kvnode kv txn``: several operations in one step."""
+"""``kvnode kv txn``: runs a transaction."""
 
 from __future__ import annotations
 
@@ -18,36 +18,45 @@ from kvnode.errors import TransactionFailed
 from kvnode.text.decoding import decode_text
 
 _OPERATIONS: Final[dict[str, tuple[str, Callable[..., object]]]] = {
-    "put": ("KEY VALUE", lambda made, key, value: made.put(key, value)),
-    "cas": ("KEY INDEX VALUE", lambda made, key, index, v: made.put(key, v, cas=int(index))),
-    "get": ("KEY", lambda made, key: made.get(key)),
-    "list": ("PREFIX", lambda made, prefix: made.list(prefix)),
-    "delete": ("KEY", lambda made, key: made.delete(key)),
-    "delete-cas": ("KEY INDEX", lambda made, key, index: made.delete(key, cas=int(index))),
-    "delete-tree": ("PREFIX", lambda made, prefix: made.delete_tree(prefix)),
-    "check": ("KEY INDEX", lambda made, key, index: made.check(key, int(index))),
-    "check-missing": ("KEY", lambda made, key: made.check_missing(key)),
-    "check-session": ("KEY SESSION", lambda made, key, session: made.check_session(key, session)),
-    "lock": ("KEY SESSION VALUE", lambda made, key, session, v: made.acquire(key, v, session)),
-    "unlock": ("KEY SESSION VALUE", lambda made, key, session, v: made.release(key, v, session)),
+    "put": ("KEY VALUE", lambda builder, key, value: builder.put(key, value)),
+    "cas": ("KEY INDEX VALUE", lambda builder, key, index, v: builder.put(key, v, cas=int(index))),
+    "get": ("KEY", lambda builder, key: builder.get(key)),
+    "list": ("PREFIX", lambda builder, prefix: builder.list(prefix)),
+    "delete": ("KEY", lambda builder, key: builder.delete(key)),
+    "delete-cas": ("KEY INDEX", lambda builder, key, index: builder.delete(key, cas=int(index))),
+    "delete-tree": ("PREFIX", lambda builder, prefix: builder.delete_tree(prefix)),
+    "check": ("KEY INDEX", lambda builder, key, index: builder.check(key, int(index))),
+    "check-missing": ("KEY", lambda builder, key: builder.check_missing(key)),
+    "check-session": (
+        "KEY SESSION",
+        lambda builder, key, session: builder.check_session(key, session),
+    ),
+    "lock": (
+        "KEY SESSION VALUE",
+        lambda builder, key, session, v: builder.acquire(key, v, session),
+    ),
+    "unlock": (
+        "KEY SESSION VALUE",
+        lambda builder, key, session, v: builder.release(key, v, session),
+    ),
 }
-"""By the first word of a line: what follows, and what it becomes."""
+"""The argument syntax of each operation, and a function that adds the operation to a transaction."""
 
 
 def txn(
     cluster: Cluster,
-    file: Annotated[str, typer.Argument(help="File with the operations; - is stdin.")] = "-",
+    file: Annotated[str, typer.Argument(help="File with the operations, or - for stdin.")] = "-",
     output: OutputOption = Output.text,
 ) -> None:
-    """Do several operations in one step: all of them, or none. Exit code 1 when one did not fit.
+    """Run several operations atomically. Exits with 1 if the transaction is rolled back.
 
-    The file is what Consul's /v1/txn takes, or one operation per line, with quotes as in a shell: put KEY VALUE,
-    cas KEY INDEX VALUE, get KEY, list PREFIX, delete KEY, delete-cas KEY INDEX, delete-tree PREFIX, check KEY INDEX,
-    check-missing KEY, check-session KEY SESSION, lock KEY SESSION VALUE, unlock KEY SESSION VALUE. Prints what
-    was read.
+    The file holds either the JSON body of Consul's /v1/txn, or one operation per line with shell
+    quoting: put KEY VALUE, cas KEY INDEX VALUE, get KEY, list PREFIX, delete KEY, delete-cas KEY INDEX,
+    delete-tree PREFIX, check KEY INDEX, check-missing KEY, check-session KEY SESSION, lock KEY SESSION
+    VALUE, unlock KEY SESSION VALUE. The results are printed.
 
     Examples: kvnode kv txn changes.json · echo 'put app/color "dark red"' | kvnode kv txn
-    """  # noqa: E501
+    """
     with opened(file) as opened_file:
         given = opened_file.read()
     try:
@@ -65,7 +74,7 @@ def txn(
     if output is Output.json:
         emit_json([document(pair) for pair in pairs])
         return
-    # Of what was written, the server tells the indexes without the value.
+    # For a write, the server returns the indexes without the value.
     rows = [(pair.key, pair.modify_index, brief(pair.value)) for pair in pairs]
     if rows:
         emit_table(("key", "modify_index", "value"), rows)
@@ -73,27 +82,32 @@ def txn(
 
 
 def _operations(text: str) -> bytes:
-    """Translate lines.
+    """Convert one operation per line into the body of a ``/v1/txn`` request.
 
     Raises:
-        ValueError: One of them is no operation; the message does not repeat it.
+        ValueError: A line is invalid. The message does not quote it, because it may contain a secret.
     """
-    made: Transaction[bytes] = Transaction(lambda document: document)
-    for number, line in enumerate(text.split("\n"), 1):  # other separators may be within a value
+    builder: Transaction[bytes] = Transaction(lambda document: document)
+    # not splitlines(): a value may contain other line separators
+    for number, line in enumerate(text.split("\n"), 1):
         try:
             words = shlex.split(line, comments=True)
         except ValueError:
-            raise ValueError(f"line {number}: a quote has no end") from None
+            raise ValueError(f"line {number}: unterminated quote") from None
         if not words:
             continue
         word, *given = words
         if word not in _OPERATIONS:
-            raise ValueError(f"line {number} begins with none of {', '.join(_OPERATIONS)}")
+            raise ValueError(
+                f"line {number}: unknown operation; expected one of {', '.join(_OPERATIONS)}"
+            )
         form, add = _OPERATIONS[word]
         if len(given) != len(form.split()):
-            raise ValueError(f"line {number} is not {word} {form}; quotes keep words together")
+            raise ValueError(
+                f"line {number}: expected {word} {form}; quote arguments that contain spaces"
+            )
         try:
-            add(made, *given)
+            add(builder, *given)
         except ValueError:
-            raise ValueError(f"line {number}: INDEX is a number") from None
-    return made.commit()
+            raise ValueError(f"line {number}: INDEX must be a number") from None
+    return builder.commit()

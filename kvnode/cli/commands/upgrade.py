@@ -19,7 +19,7 @@ from kvnode.cli.output import (
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest
 
-app = typer.Typer(help="The members' versions, and the way back.", no_args_is_help=True)
+app = typer.Typer(help="Monitor and finalize a rolling upgrade.", no_args_is_help=True)
 
 
 @app.command("status")
@@ -27,14 +27,14 @@ def status(
     cluster: Cluster,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print each member's version and feature level, and what the cluster waits for.
+    """Print each member's version and feature level, and the progress of an upgrade.
 
-    A cluster of several versions uses what the oldest one understands. Until its level is raised, every node
-    can go back to the version before.
+    A cluster with mixed versions uses only the features of the oldest one. Until the upgrade is
+    finalized, every node can be rolled back to the previous version.
 
     Examples: kvnode operator upgrade status · kvnode operator upgrade status -o json
     """
-    found = cluster.ask(lambda kv: _ask(kv, "/upgrade"))
+    found = cluster.ask(lambda kv: _request(kv, "/upgrade"))
     if output is Output.json:
         emit_json(found)
         return
@@ -49,42 +49,40 @@ def status(
         for member in found["members"]
     ]
     emit_table(("name", "version", "level", "status", "role"), rows)
-    say(_sentence(found))
+    say(_summary(found))
 
 
-def _sentence(found: dict[str, Any]) -> str:
+def _summary(found: dict[str, Any]) -> str:
     level, next_level = found["level"], found["next_level"]
     if level == next_level:
-        return f"the cluster's feature level is {level}: nothing is waited for"
+        return f"the cluster's feature level is {level}; no upgrade is pending"
     start = f"the cluster's feature level is {level}, and {next_level} is next"
     if found["remaining_s"] is not None:
         minutes, seconds = divmod(int(found["remaining_s"]), 60)
         return (
-            f"{start}, in {minutes} min {seconds} s. Until then every member can go back to the version "
-            "before; kvnode operator upgrade finalize ends that now"
+            f"{start}, in {minutes} min {seconds} s. Until then every member can be rolled back; "
+            "kvnode operator upgrade finalize raises the level now"
         )
     return f"{start}; waiting for: {found['waiting_for']}"
 
 
 @app.command("finalize")
 def finalize(cluster: Cluster, output: OutputOption = Output.text) -> None:
-    """Let the cluster use now what its new version brings. No member can go back to an older one after that.
+    """Finalize the upgrade, which enables the new features. Rollback is no longer possible afterwards.
 
-    Exit code 1 while a member is too old or not heard of; nothing is changed then.
+    Exits with 1, and changes nothing, if a member is too old or unreachable.
 
     Examples: kvnode operator upgrade finalize
     """
-    found = cluster.ask(lambda kv: _ask(kv, "/upgrade/finalize", "POST"))
+    found = cluster.ask(lambda kv: _request(kv, "/upgrade/finalize", "POST"))
     level = found["level"]
     finish(output, f"the cluster's feature level is {level}", level=level)
 
 
-async def _ask(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
+async def _request(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
     try:
-        return await ask_object(kv, path, method)  # raising a level twice is raising it once
+        return await ask_object(kv, path, method)  # finalizing is idempotent
     except BadRequest as error:
         if "HTTP 404" in str(error):
-            fail(
-                "this node is too old to know of upgrades: ask one that was upgraded (--http-addr)"
-            )
+            fail("this node is too old to report upgrades; query an upgraded node with --http-addr")
         fail(str(error))

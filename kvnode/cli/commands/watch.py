@@ -1,4 +1,4 @@
-"""``kvnode kv watch`` and ``kvnode exec``: follow a key, and pass keys to a command as its environment."""
+"""``kvnode kv watch`` and ``kvnode exec``: watch a key, and run a command with keys as its environment."""
 
 from __future__ import annotations
 
@@ -36,34 +36,36 @@ def watch(
     command: Annotated[
         list[str] | None,
         typer.Argument(
-            help="What to run at each change, with the state as JSON on its input; one word goes to the "
-            "shell. Not given: print the value."
+            help="Command to run on each change, with the key as JSON on stdin. A single argument "
+            "is run by the shell. Default: print the value."
         ),
     ] = None,
-    once: Annotated[bool, typer.Option("--once", help="End after the first state.")] = False,
+    once: Annotated[
+        bool, typer.Option("--once", help="Exit after reporting the current state.")
+    ] = False,
     stale: Stale = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Print a key's value now and whenever it changes, or run a command then.
+    """Print a key's value, or run a command, now and whenever the key changes.
 
-    The command gets what kvnode kv get -o json prints, or null once the key is gone, and the index in
-    KVNODE_INDEX. States that follow each other quickly may be seen as one; kvnode kv changes shows every change, and
-    those under a prefix.
+    The command gets the output of kvnode kv get -o json on stdin (null if the key does not exist), and
+    the index in KVNODE_INDEX. Rapid changes may be coalesced. To see every change, or to watch a
+    prefix, use kvnode kv changes.
 
     Examples: kvnode kv watch app/config · kvnode kv watch app/config -- ./reload.sh --quick
-    """  # noqa: E501
+    """
     mode = consistency(stale)
 
     async def follow(kv: KvnodeClient) -> None:
         index: int | None = None
         while True:
-            answer = await kv.read(key, consistency=mode, index=index, wait_s=_WAIT_S)
-            if answer.index != index:
-                await _show(answer.value, answer.index, command, output)
+            result = await kv.read(key, consistency=mode, index=index, wait_s=_WAIT_S)
+            if result.index != index:
+                await _show(result.value, result.index, command, output)
                 if once:
                     return
-            # The index went back: the state was restored. Start again.
-            index = answer.index if index is None or answer.index >= index else None
+            # If the index decreased, the state was restored from a snapshot, so start over.
+            index = result.index if index is None or result.index >= index else None
 
     cluster.ask(follow)
 
@@ -81,11 +83,11 @@ async def _show(
         except OSError as error:
             fail(f"{words[0]}: {error.strerror}", code=127)
         if code:
-            say(f"kvnode: {words[0]} ended with {code}")
+            say(f"kvnode: {words[0]} exited with {code}")
     elif output is Output.json:
         emit(json.dumps(shown, ensure_ascii=False).encode() + b"\n")
     elif pair is None:
-        say("the key is gone")
+        say("the key does not exist")
     else:
         emit(pair.value if pair.value.endswith(b"\n") else pair.value + b"\n")
 
@@ -94,37 +96,41 @@ def exec_(
     cluster: Cluster,
     prefix: Annotated[str, typer.Argument(help="Prefix of the keys, such as app/env/.")],
     command: Annotated[
-        list[str], typer.Argument(help="What to run; it takes this process's place.")
+        list[str], typer.Argument(help="Command to run. Without --watch, it replaces this process.")
     ],
     upper: Annotated[
-        bool, typer.Option("--upper/--as-is", help="Capital letters in the variables' names.")
+        bool, typer.Option("--upper/--as-is", help="Convert the variable names to upper case.")
     ] = True,
     pristine: Annotated[
-        bool, typer.Option("--pristine", help="Pass on no other variables than the keys.")
+        bool, typer.Option("--pristine", help="Do not inherit other environment variables.")
     ] = False,
     watching: Annotated[
         bool,
-        typer.Option("--watch", help="Start it again whenever a key below the prefix changes."),
+        typer.Option(
+            "--watch", help="Restart the command whenever a key under the prefix changes."
+        ),
     ] = False,
     signal_name: Annotated[
         str,
-        typer.Option("--signal", help="With --watch: send this signal instead, such as HUP."),
+        typer.Option(
+            "--signal", help="With --watch, send this signal instead of restarting, such as HUP."
+        ),
     ] = "",
     stale: Stale = False,
 ) -> None:
-    """Run a command with the keys below a prefix as environment variables.
+    """Run a command with the keys under a prefix as environment variables.
 
-    app/env/db/host becomes DB_HOST below the prefix app/env/: what a name cannot hold becomes an underscore. Two
-    keys of one name, and values that no variable can hold, are refused. Line ends at a value's end are left out,
-    as $(…) of a shell does.
+    With the prefix app/env/, the key app/env/db/host becomes DB_HOST: characters that are invalid in a
+    name become underscores. Two keys with the same variable name, or a value with a zero byte, are an
+    error. Trailing newlines are stripped from values, as in a shell's $(…).
 
-    With --watch the command runs below this process, without its input, and gets its signals. Changes that follow
-    each other quickly are one. To start again, it gets SIGTERM, and SIGKILL five seconds later. Exit code: the
-    command's, once it ends by itself.
+    With --watch, the command runs as a child process without stdin, and signals are forwarded to it.
+    Rapid changes are coalesced. For a restart, it gets SIGTERM, and SIGKILL five seconds later. When
+    the command exits by itself, kvnode exits with its code.
 
     Examples: kvnode exec app/env/ -- ./server --port 80 · kvnode exec --pristine app/env/ env ·
     kvnode exec --watch app/env/ ./server · kvnode exec --watch --signal HUP app/env/ ./server
-    """  # noqa: E501
+    """
     base = {} if pristine else dict(os.environb)
     words = command_line(command, shell=False)
     if watching or signal_name:
@@ -157,14 +163,16 @@ def variables(prefix: str, pairs: Sequence[KVPair], *, upper: bool) -> dict[byte
     for pair in pairs:
         name = _NOT_A_NAME.sub("_", pair.key.removeprefix(prefix).strip("/"))
         if not name or pair.key.endswith("/"):
-            continue  # a folder, as some web interfaces create it
+            continue  # a folder marker, which some web UIs create
         name = f"_{name}" if name[0].isdigit() else name
         name = name.upper() if upper else name
         if name in keys:
             raise ValueError(f"{keys[name]} and {pair.key} would both be {name}")
         if b"\0" in pair.value:
-            raise ValueError(f"{pair.key}: a variable cannot hold a zero byte; UTF-16 has them")
+            raise ValueError(
+                f"{pair.key}: a variable cannot contain a zero byte; is the value in UTF-16?"
+            )
         keys[name] = pair.key
-        # A byte-order mark and the final line end come from the editor that saved the value.
+        # A byte order mark and a trailing newline come from the editor that saved the value.
         found[name.encode()] = pair.value.removeprefix(codecs.BOM_UTF8).rstrip(b"\r\n")
     return found

@@ -1,9 +1,11 @@
-"""The plain forms of ``kvnode kv get|put|delete|list``, ``members`` and ``lock``, without typer and aiohttp.
+"""The simple forms of ``kvnode kv get|put|delete|list``, ``members`` and ``lock``, without typer and
+aiohttp.
 
-Scripts and probes call these in loops, so they load little more than the standard library's HTTP client.
-Only the usual spelling of a command is known here: anything else, help and mistakes included, is left to
-typer, before anything was changed. Only the usual answer is known, too: with any other one, or none, the
-client goes on with the request (``continuing.py``). So both do and print the same, and a test compares them.
+Scripts and probes run these commands in loops, so they import little more than the standard library's
+HTTP client. Only the common spelling of each command is handled here. Anything else, including help and
+usage errors, falls back to typer before any change is made. Likewise, after an unexpected response or a
+failed connection the full client takes over the request (``fallback.py``). Both paths therefore behave
+and print the same, which a test checks.
 """
 
 from __future__ import annotations
@@ -30,25 +32,25 @@ Query = list[tuple[str, str]]
 
 _ADDRESS = re.compile(r"(?:(https?)://)?([A-Za-z0-9.-]+):([0-9]{1,5})/?")
 _KEY = re.compile(r"(?:(?!\.{1,2}(?:/|$))[A-Za-z0-9_.~-]+(?:/|$))+")
-"""Keys that are written the same way in a path."""
+"""Keys that need no escaping in a URL path."""
 _SLASH = re.compile("/")
 _LIMIT = re.compile(r"[1-9][0-9]{0,5}")
 _NUMBER = re.compile(r"[0-9]{1,18}")
 _DURATION = re.compile(r"([1-9][0-9]{0,3})([smh]?)")
 _TOKEN = re.compile(r"[A-Za-z0-9_.-]*")
 _UNITS_S: Final = {"": 1, "s": 1, "m": 60, "h": 3600}
-_TO_ASK: Final = ("--http-addr", "--timeout", "--token", "--ca-file")
-_FORM: Final = ("--output", "-o")
+_CONNECTION_OPTIONS: Final = ("--http-addr", "--timeout", "--token", "--ca-file")
+_OUTPUT_OPTIONS: Final = ("--output", "-o")
 _CA_FILES: Final = ("KVNODE_CACERT", "CONSUL_CACERT", "KVNODE_TLS_CA_FILE")
 _OTHER_TLS = re.compile(r"(KVNODE|CONSUL)_(CLIENT_CERT|CLIENT_KEY|TLS_SERVER_NAME|HTTP_SSL_VERIFY)")
 
 
-class _Unusual(Exception):  # no error: typer takes over
-    """This is not one of the plain forms. Nothing was changed."""
+class _Unsupported(Exception):  # not an error: typer takes over
+    """The command is not one of the simple forms. Nothing was changed."""
 
 
 def run(words: Sequence[str]) -> int | None:
-    """Run what follows ``kvnode``; return the exit code, or None if typer has to."""
+    """Run the arguments of ``kvnode``. Return the exit code, or None if typer must handle them."""
     length = 2 if words[:1] == ["kv"] else 1
     name = " ".join(words[:length])
     if name not in _COMMANDS:
@@ -56,10 +58,10 @@ def run(words: Sequence[str]) -> int | None:
     function, switches, values = _COMMANDS[name]
     try:
         arguments, options = _sorted(
-            words[length:], switches, (*values, *_TO_ASK), mixed=name != "lock"
+            words[length:], switches, (*values, *_CONNECTION_OPTIONS), mixed=name != "lock"
         )
         return function(_target(options), arguments, options)
-    except _Unusual:
+    except _Unsupported:
         return None
     except KvnodeError as error:
         return report(error)
@@ -88,9 +90,9 @@ def _list(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
     query = [*_stale(options), ("keys", "")]
     prefix = _key(arguments) if arguments else ""
     if "--separator" in options:
-        query.append(("separator", _plain(_SLASH, options["--separator"])[0]))
+        query.append(("separator", _match(_SLASH, options["--separator"])[0]))
         if _in_json(options):
-            raise _Unusual
+            raise _Unsupported
     elif _in_json(options):
         found = _pairs(target, prefix, [*_stale(options), ("recurse", "")])
         return _write_json([document(pair) for pair in found])
@@ -101,44 +103,46 @@ def _list(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
 def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     key, query = _key(arguments[:1]), _numbers(options, "--flags", "--cas")
     if len(arguments) != 2:
-        raise _Unusual
+        raise _Unsupported
     if "--ttl" in options:
         query.append(("ttl", f"{_seconds(options['--ttl']) * 1000}ms"))
-        # Another server would take it for a plain write: the key would stay for ever.
-        answer = Request(target, "GET", "/v1/status/leader").send()
-        if isinstance(answer, Failure) or "X-Kvnode-Node" not in answer.headers:
-            raise _Unusual
+        # Consul would ignore the TTL and store the key permanently.
+        response = Request(target, "GET", "/v1/status/leader").send()
+        if isinstance(response, Failure) or "X-Kvnode-Node" not in response.headers:
+            raise _Unsupported
     written = _write(target, "PUT", key, query, _value(arguments[1]))
-    return _finish(options, written, f"stored {key}", f"not stored: {key} has another modify index")
+    return _finish(
+        options, written, f"stored {key}", f"not stored: {key} has a different modify index"
+    )
 
 
 def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     key, query = _key(arguments), _numbers(options, "--cas")
     if "--recurse" in options:
         if query:
-            raise _Unusual
+            raise _Unsupported
         query = [("recurse", "")]
     done = deleted(key, recurse="--recurse" in options)
     written = _write(target, "DELETE", key, query)
-    return _finish(options, written, done, f"not deleted: {key} has another modify index")
+    return _finish(options, written, done, f"not deleted: {key} has a different modify index")
 
 
 def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     if arguments:
-        raise _Unusual
+        raise _Unsupported
     in_json = _in_json(options)
     from kvnode.cli.formatting import members_shown
     from kvnode.client.results import parse_members, parse_text
 
-    found = parse_members(_ask(Request(target, "GET", "/v1/agent/members")).body)
-    leader = parse_text(_ask(Request(target, "GET", "/v1/status/leader")).body)
+    found = parse_members(_send(Request(target, "GET", "/v1/agent/members")).body)
+    leader = parse_text(_send(Request(target, "GET", "/v1/status/leader")).body)
     return write(members_shown(found, leader, in_json=in_json)) or 0
 
 
 def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     if len(arguments) < 2:
-        raise _Unusual
-    limit = [int(_plain(_LIMIT, options[name])[0]) for name in ("--limit", "-n") if name in options]
+        raise _Unsupported
+    limit = [int(_match(_LIMIT, options[name])[0]) for name in ("--limit", "-n") if name in options]
     acquire_s = _seconds(options["--acquire-timeout"]) if "--acquire-timeout" in options else 0
     from kvnode.cli.children.run_locked import run_locked
     from kvnode.client.client import KvnodeClient
@@ -159,58 +163,58 @@ def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
 
 _Command = Callable[[Target, list[str], Mapping[str, str]], int]
 _COMMANDS: Final[Mapping[str, tuple[_Command, Collection[str], Collection[str]]]] = {
-    "kv get": (_get, ("--raw", "--stale"), _FORM),
-    "kv list": (_list, ("--stale",), ("--separator", *_FORM)),
-    "kv put": (_put, (), ("--flags", "--cas", "--ttl", *_FORM)),
-    "kv delete": (_delete, ("--recurse",), ("--cas", *_FORM)),
-    "members": (_members, (), _FORM),
+    "kv get": (_get, ("--raw", "--stale"), _OUTPUT_OPTIONS),
+    "kv list": (_list, ("--stale",), ("--separator", *_OUTPUT_OPTIONS)),
+    "kv put": (_put, (), ("--flags", "--cas", "--ttl", *_OUTPUT_OPTIONS)),
+    "kv delete": (_delete, ("--recurse",), ("--cas", *_OUTPUT_OPTIONS)),
+    "members": (_members, (), _OUTPUT_OPTIONS),
     "lock": (_lock, ("--verbose", "-v"), ("--limit", "-n", "--acquire-timeout")),
 }
-"""Each with the options that are known here: those without a value, and those with one."""
+"""The handler of each command, its supported boolean options, and its supported options with a value."""
 
 
 def _read(target: Target, key: str, query: Query, parse: Callable[[Any], T]) -> T | None:
-    """Return what is made of the answer's document; None: there is no such key."""
-    answer = _ask(Request(target, "GET", "/v1/kv/" + key, query))
-    if answer.status == 404:
+    """Read a key and return ``parse`` of the JSON response, or None if the key does not exist."""
+    response = _send(Request(target, "GET", "/v1/kv/" + key, query))
+    if response.status == 404:
         return None
     try:
-        items = json.loads(answer.body)
+        items = json.loads(response.body)
         if isinstance(items, list):
             return parse(items)
     except (LookupError, TypeError, ValueError):
         pass
-    raise _Unusual  # asked again, the client says what is wrong with it
+    raise _Unsupported  # the full client repeats the read and reports the problem
 
 
 def _pairs(target: Target, key: str, query: Query) -> Sequence[KVPair]:
     from kvnode.client.results import parse_pairs
 
-    answer = _ask(Request(target, "GET", "/v1/kv/" + key, query))
-    return parse_pairs(answer.body) if answer.status == 200 else ()
+    response = _send(Request(target, "GET", "/v1/kv/" + key, query))
+    return parse_pairs(response.body) if response.status == 200 else ()
 
 
 def _write(target: Target, method: str, key: str, query: Query, value: bytes | None = None) -> bool:
-    """Return whether it was done; False: another modify index."""
-    body = _ask(Request(target, method, "/v1/kv/" + key, query, value)).body
+    """Return whether the write was applied. False means that the compare-and-set failed."""
+    body = _send(Request(target, method, "/v1/kv/" + key, query, value)).body
     if body.strip() not in (b"true", b"false"):
-        raise RemoteProtocolError(f"not true or false, but {body[:200]!r}")
+        raise RemoteProtocolError(f"expected true or false, got {body[:200]!r}")
     return body.strip() == b"true"
 
 
-def _ask(request: Request) -> Answer:
-    answer = request.send()
-    if isinstance(answer, Answer) and request.is_usual(answer):
-        return answer
+def _send(request: Request) -> Answer:
+    response = request.send()
+    if isinstance(response, Answer) and request.is_usual(response):
+        return response
     from kvnode.cli.fast_start.fallback import go_on
 
-    return go_on(request, answer)
+    return go_on(request, response)
 
 
-def _finish(options: Mapping[str, str], success: bool, done: str, refused: str) -> int:
+def _finish(options: Mapping[str, str], success: bool, done: str, failure: str) -> int:
     if _in_json(options):
         return _write_json({"success": success}) or int(not success)
-    say(done if success else f"kvnode: {refused}")
+    say(done if success else f"kvnode: {failure}")
     return int(not success)
 
 
@@ -218,7 +222,7 @@ def _write_json(found: Any) -> int:
     return write(as_json(found)) or 0
 
 
-# -- what is given ----------------------------------------------------------------------------------
+# -- parsing the arguments --------------------------------------------------------------------------
 
 
 def _sorted(
@@ -240,36 +244,36 @@ def _sorted(
         elif word in switches:
             options[word] = "on"
         else:
-            raise _Unusual
+            raise _Unsupported
     if not all(options.values()):
-        raise _Unusual
+        raise _Unsupported
     return arguments, options
 
 
 def _target(options: Mapping[str, str]) -> Target:
     if _environment("HTTP_SSL"):
-        raise _Unusual
+        raise _Unsupported
     given = options.get("--http-addr") or _environment("HTTP_ADDR") or "http://127.0.0.1:8500"
     addresses = given.split(",")
-    parts = [_plain(_ADDRESS, address).groups() for address in addresses]
+    parts = [_match(_ADDRESS, address).groups() for address in addresses]
     schemes = {scheme or "http" for scheme, _, _ in parts}
     if len(schemes) > 1:
-        raise _Unusual
+        raise _Unsupported
     token = options.get("--token") or _environment("HTTP_TOKEN")
     if not token and (file := _environment("HTTP_TOKEN_FILE")):
         token = _content(file).decode(errors="replace").strip()
     if not token and os.environ.get("KVNODE_AUTH_METHOD"):
-        raise _Unusual  # log in first
-    _plain(_TOKEN, token)
+        raise _Unsupported  # log in first
+    _match(_TOKEN, token)
     tls = _tls(options) if schemes == {"https"} else None
     _, host, port = parts[0]
     return Target(host, int(port), addresses, _seconds(options.get("--timeout", "30")), token, tls)
 
 
 def _tls(options: Mapping[str, str]) -> ClientTls:
-    """Return what tells whom to trust; a certificate of our own is not usual."""
+    """Return the TLS settings. Only a CA file is supported here; other TLS options fall back to typer."""
     if any(map(_OTHER_TLS.fullmatch, os.environ)):
-        raise _Unusual
+        raise _Unsupported
     from kvnode.client.tls import ClientTls
 
     files = [options.get("--ca-file"), *map(os.environ.get, _CA_FILES)]
@@ -280,28 +284,28 @@ def _environment(name: str) -> str:
     return os.environ.get("KVNODE_" + name) or os.environ.get("CONSUL_" + name) or ""
 
 
-def _plain(form: re.Pattern[str], text: str) -> re.Match[str]:
+def _match(form: re.Pattern[str], text: str) -> re.Match[str]:
     match = form.fullmatch(text)
     if match is None:
-        raise _Unusual
+        raise _Unsupported
     return match
 
 
 def _key(arguments: list[str]) -> str:
     if len(arguments) != 1:
-        raise _Unusual
-    return _plain(_KEY, arguments[0])[0]
+        raise _Unsupported
+    return _match(_KEY, arguments[0])[0]
 
 
 def _seconds(text: str) -> int:
-    number, unit = _plain(_DURATION, text).groups()
+    number, unit = _match(_DURATION, text).groups()
     return int(number) * _UNITS_S[unit]
 
 
 def _in_json(options: Mapping[str, str]) -> bool:
-    given = [options[name] for name in _FORM if name in options]
+    given = [options[name] for name in _OUTPUT_OPTIONS if name in options]
     if not set(given) <= {"json", "text"} or len(given) > 1:
-        raise _Unusual
+        raise _Unsupported
     return given == ["json"]
 
 
@@ -310,25 +314,25 @@ def _stale(options: Mapping[str, str]) -> Query:
 
 
 def _numbers(options: Mapping[str, str], *names: str) -> Query:
-    return [(name[2:], _plain(_NUMBER, options[name])[0]) for name in names if name in options]
+    return [(name[2:], _match(_NUMBER, options[name])[0]) for name in names if name in options]
 
 
 def _value(given: str) -> bytes:
-    """As ``inputs.given_bytes``, where nothing has to be said about it."""
+    """Like ``inputs.given_bytes``, but falls back to typer wherever that would print a message."""
     if given.startswith("@"):
         return _content(given[1:])
     if given != "-":
         return given.encode(errors="surrogateescape")
     if sys.stdin is None or sys.stdin.isatty():
-        raise _Unusual
+        raise _Unsupported
     return sys.stdin.buffer.read()
 
 
 def _content(file: str) -> bytes:
     if not os.path.isfile(file):
-        raise _Unusual
+        raise _Unsupported
     try:
         with open(file, "rb") as opened:
             return opened.read()
     except OSError:
-        raise _Unusual from None
+        raise _Unsupported from None

@@ -1,7 +1,7 @@
-"""Goes on with a request whose first attempt had another end than the usual one.
+"""Passes a request to the full client after its first attempt failed or got an unexpected response.
 
-The client decides what becomes of it, as if it had made that attempt itself: what is said, whether and where
-it is sent again, and that a write is executed once.
+The client treats that attempt as its own. It decides which error to report and whether and where to
+retry, and it ensures that a write is applied at most once.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 
 
 def go_on(request: Request, first: Answer | Failure) -> Answer:
-    """Return an answer that is no error.
+    """Continue a request after its first attempt, and return a successful response.
 
     Raises:
-        KvnodeError: As the client does.
+        KvnodeError: The request failed, with the same errors as in ``KvnodeClient``.
     """
     left_s = request.deadline - time.monotonic()
     if isinstance(first, Answer) and b"No cluster leader" in first.body and sys.stderr.isatty():
-        say(f"kvnode: No cluster leader; trying for {left_s:.0f} s more")
+        say(f"kvnode: No cluster leader; retrying for up to {left_s:.0f} s")
 
     async def ask() -> Reply:
         requester = _Requester(request, first)
@@ -50,7 +50,7 @@ def go_on(request: Request, first: Answer | Failure) -> Answer:
 
 
 class _Requester(Requester):
-    """The client's, which takes the first attempt for its own."""
+    """A ``Requester`` whose first attempt has already been made."""
 
     def __init__(self, request: Request, first: Answer | Failure) -> None:
         super().__init__(
@@ -70,18 +70,20 @@ class _Requester(Requester):
         first, self._first = self._first, None
         if isinstance(first, Answer):
             return Reply(first.status, CIMultiDict(first.headers.items()), first.body)
-        if first is not None and (error := _explained(first, str(request.url.origin()))):
+        if first is not None and (error := _as_client_error(first, str(request.url.origin()))):
             raise error
         if "Idempotency-Key" in request.headers:
             request = request._replace(headers={"Idempotency-Key": self._key})
         return await super()._once(request, timeout_s)
 
 
-def _explained(failure: Failure, url: str) -> KvnodeError | None:
-    """Return the client's error; None: it may find out by itself, for nothing was sent."""
+def _as_client_error(failure: Failure, url: str) -> KvnodeError | None:
+    """Return the client's error for a failure, or None if nothing was sent and the client can simply
+    retry.
+    """
     if isinstance(failure.error, TimeoutError):
         if failure.connected:
-            return Timeout(f"{url}: no answer in time", took_effect="unknown")
+            return Timeout(f"{url}: no response in time", took_effect="unknown")
         return PeerUnreachable(f"{url}: cannot connect in time", took_effect="no")
     if failure.connected:
         why = f"{url}: the connection broke: {failure.error}"

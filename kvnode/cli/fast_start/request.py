@@ -1,4 +1,4 @@
-"""One request by the standard library's HTTP client, for commands that must start at once."""
+"""Sends one request with the standard library's HTTP client, which imports much faster than aiohttp."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ CONNECT_S: Final = 3.0
 
 
 class Target(NamedTuple):
-    """Whom to ask, and how."""
+    """The addresses and credentials for connecting to a cluster."""
 
     host: str
     port: int
     addresses: Sequence[str]
-    """The first is that of ``host`` and ``port``; the client knows what to do with the others."""
+    """All addresses. The first is ``host`` and ``port``; only the fallback uses the others."""
     timeout_s: float
     token: str
     tls: ClientTls | None = None
-    """For https."""
+    """The TLS settings, or None for plain HTTP."""
 
 
 class Answer(NamedTuple):
@@ -36,7 +36,7 @@ class Answer(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """Why there was no response."""
+    """An attempt that got no response."""
 
     error: Exception
     connected: bool
@@ -54,7 +54,7 @@ class Request:
         query: Sequence[tuple[str, str]] = (),
         body: bytes | None = None,
     ) -> None:
-        """Keep it; path and query are sent as they are."""
+        """Prepare the request. The path and query must already be encoded."""
         self.target = target
         self.method = method
         self.path = path
@@ -64,17 +64,17 @@ class Request:
         """The Idempotency-Key of a write."""
         self.deadline = time.monotonic() + target.timeout_s
 
-    def is_usual(self, answer: Answer) -> bool:
+    def is_usual(self, reply: Answer) -> bool:
         """Whether the response is a success, or the 404 of a missing key."""
-        if "X-Kvnode-Denied" in answer.headers:  # the client turns it into an error
+        if "X-Kvnode-Denied" in reply.headers:  # the client turns it into an error
             return False
-        if answer.status == 404:
-            return self.method == "GET" and "X-Consul-Index" in answer.headers
-        kind = answer.headers.get("Content-Type") or ""
-        return answer.status == 200 and not kind.startswith("text/html")
+        if reply.status == 404:
+            return self.method == "GET" and "X-Consul-Index" in reply.headers
+        kind = reply.headers.get("Content-Type") or ""
+        return reply.status == 200 and not kind.startswith("text/html")
 
     def send(self) -> Answer | Failure:
-        """Send it once."""
+        """Make one attempt, without retries."""
         target = self.target
         connection = HTTPConnection(
             target.host, target.port, timeout=min(CONNECT_S, target.timeout_s)

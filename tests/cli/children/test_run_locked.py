@@ -1,4 +1,4 @@
-"""``kvnode lock``: signals that come while the command is being started."""
+"""``kvnode lock``: signals that arrive while the command is starting."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from kvnode.cli.children.child import Child
 from kvnode.cli.children.user_command import Program
 
 
-async def test_a_signal_before_the_command_is_known_to_run_is_the_commands(
+async def test_signal_during_start_is_forwarded_to_the_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It may have set its traps by itself when the signal comes."""
+    """The command may already have installed its handlers when the signal arrives."""
     program = Program(("sh", "-c", "sleep 60"))
     really_start = Child.start
 

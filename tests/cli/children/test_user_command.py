@@ -1,4 +1,4 @@
-"""``kvnode lock``, ``exec`` and ``kv watch``: commands that run others, as real processes."""
+"""``kvnode lock``, ``exec``, ``sync``, ``render`` and ``kv watch`` as real processes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ Start = Callable[..., subprocess.Popen[bytes]]
 
 @pytest.fixture
 def start(cluster_of_one: str, tmp_path: Path) -> Iterator[Start]:
-    """Start ``kvnode`` against the shared node; its output goes to ``out``. None is left at the end."""
+    """Start ``kvnode`` against the shared node with its output in the file ``out``; stop it after the
+    test.
+    """
     processes: list[subprocess.Popen[bytes]] = []
     environ = {
         k: v for k, v in os.environ.items() if not k.startswith(("KVNODE_", "CONSUL_"))
@@ -46,21 +48,21 @@ def start(cluster_of_one: str, tmp_path: Path) -> Iterator[Start]:
     yield run
     for process in processes:
         if process.poll() is None:
-            process.terminate()  # it ends what it has started
+            process.terminate()  # kvnode then terminates its children
             process.wait(20)
 
 
-def ask(base: str, method: str, path: str, body: bytes | None = None) -> Any:
+def call_api(base: str, method: str, path: str, body: bytes | None = None) -> Any:
     request = urllib.request.Request(base + path, data=body, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return json.loads(answer.read() or b"null")
+        with urllib.request.urlopen(request, timeout=10) as response:
+            return json.loads(response.read() or b"null")
     except urllib.error.HTTPError as error:
         with error:
             return error.code
 
 
-def until(condition: Callable[[], Any], what: str = "it happens") -> Any:
+def until(condition: Callable[[], Any], what: str = "the condition holds") -> Any:
     deadline = time.monotonic() + 20
     while time.monotonic() < deadline:
         found = condition()
@@ -71,26 +73,26 @@ def until(condition: Callable[[], Any], what: str = "it happens") -> Any:
 
 
 def holder(base: str, name: str) -> str:
-    found = ask(base, "GET", f"/v1/kv/{name}/.lock")
+    found = call_api(base, "GET", f"/v1/kv/{name}/.lock")
     return str(found[0].get("Session", "")) if isinstance(found, list) else ""
 
 
 # -- lock
 
 
-def test_the_exit_code_is_the_commands_and_nothing_is_left(
+def test_lock_exits_with_the_commands_code_and_cleans_up(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     assert start("lock", "run/code", "echo inside; exit 7").wait(30) == 7
     assert "inside" in (tmp_path / "out").read_text()
     assert start("lock", "run/code", "sh", "-c", "kill -9 $$").wait(30) == 128 + 9
     assert start("lock", "run/code", "no-such-program", "-x").wait(30) == 127
-    assert ask(cluster_of_one, "GET", "/v1/kv/run/code?keys") == 404
-    sessions = ask(cluster_of_one, "GET", "/v1/session/list")
+    assert call_api(cluster_of_one, "GET", "/v1/kv/run/code?keys") == 404
+    sessions = call_api(cluster_of_one, "GET", "/v1/session/list")
     assert [s for s in sessions if "run/code" in s["Name"]] == []
 
 
-def test_only_one_is_inside_at_a_time(start: Start, tmp_path: Path) -> None:
+def test_lock_is_mutually_exclusive(start: Start, tmp_path: Path) -> None:
     log = tmp_path / "order"
     script = f"echo in >> {log}; sleep 0.4; echo out >> {log}"
     both = [start("lock", "run/one", script) for _ in range(2)]
@@ -98,7 +100,7 @@ def test_only_one_is_inside_at_a_time(start: Start, tmp_path: Path) -> None:
     assert log.read_text().split() == ["in", "out"] * 2
 
 
-def test_as_many_as_the_limit_are_inside(start: Start, tmp_path: Path) -> None:
+def test_semaphore_admits_as_many_as_its_limit(start: Start, tmp_path: Path) -> None:
     log = tmp_path / "order"
     script = f"echo in >> {log}; sleep 1.5; echo out >> {log}"
     three = [start("lock", "-n", "2", "run/two", script) for _ in range(3)]
@@ -110,14 +112,14 @@ def test_as_many_as_the_limit_are_inside(start: Start, tmp_path: Path) -> None:
     assert (most, inside) == (2, 0)
 
 
-def test_a_lost_lock_ends_the_command_and_what_it_started(
+def test_lost_lock_terminates_the_command_and_its_children(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     done = tmp_path / "done"
     process = start("lock", "run/lost", f"echo inside; sleep 8 && touch {done}; touch {done}")
     until(lambda: "inside" in (tmp_path / "out").read_text(), "the command runs")
     session = holder(cluster_of_one, "run/lost")
-    ask(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
+    call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
     assert process.wait(20) == 1
     assert "the lock is lost" in (tmp_path / "out").read_text()
     assert not done.exists()
@@ -150,7 +152,7 @@ def test_next_holder_never_overlaps_a_worker_that_ignores_sigterm(
     first = start("lock", *timing, name, "sh worker.sh; echo done")
     pid = worker_pid(tmp_path)
     if event == "destroy":
-        ask(cluster_of_one, "PUT", f"/v1/session/destroy/{holder(cluster_of_one, name)}")
+        call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{holder(cluster_of_one, name)}")
     else:
         first.send_signal(signal.Signals[event])
     try:
@@ -169,7 +171,7 @@ def test_command_gets_its_session_and_a_rising_fencing_token(
     found = dict(
         re.findall(r"^KVNODE_LOCK_(\w+)=(.*)", (tmp_path / "env").read_text(), re.MULTILINE)
     )
-    [pair] = ask(cluster_of_one, "GET", "/v1/kv/run/token/.lock")
+    [pair] = call_api(cluster_of_one, "GET", "/v1/kv/run/token/.lock")
     assert found == {
         "HELD": "true",
         "KEY": "run/token/.lock",
@@ -249,7 +251,7 @@ def test_command_can_prompt_on_the_terminal_and_gets_one_ctrl_c(cluster_of_one: 
 def test_grandchildren_do_not_outlive_a_killed_kvnode(
     start: Start, cluster_of_one: str, tmp_path: Path, words: tuple[str, ...]
 ) -> None:
-    ask(cluster_of_one, "PUT", "/v1/kv/run/orphan/key", b"value")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/orphan/key", b"value")
     (tmp_path / "template").write_text("text")
     process = start(*words, "sleep 60 & echo $! > pid.tmp; mv pid.tmp pid; wait")
     pid = worker_pid(tmp_path)
@@ -257,10 +259,12 @@ def test_grandchildren_do_not_outlive_a_killed_kvnode(
     process.kill()
     until(lambda: not is_running(pid), "the grandchild has exited")
     if session:  # the node is shared with other tests
-        ask(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
+        call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
 
 
-def test_a_signal_is_the_commands(start: Start, cluster_of_one: str, tmp_path: Path) -> None:
+def test_signal_is_forwarded_to_the_command(
+    start: Start, cluster_of_one: str, tmp_path: Path
+) -> None:
     trapped = tmp_path / "trapped"
     process = start(
         "lock",
@@ -275,7 +279,7 @@ def test_a_signal_is_the_commands(start: Start, cluster_of_one: str, tmp_path: P
     assert holder(cluster_of_one, "run/signal") == ""
 
 
-def test_waiting_ends_with_its_time_or_a_signal(
+def test_waiting_for_a_lock_ends_on_timeout_or_signal(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     first = start("lock", "run/wait", "sleep 60")
@@ -289,21 +293,21 @@ def test_waiting_ends_with_its_time_or_a_signal(
     assert first.wait(20) == 128 + signal.SIGTERM
 
 
-def test_a_key_that_is_something_else_is_refused(
+def test_key_that_is_not_a_lock_is_rejected(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
-    ask(cluster_of_one, "PUT", "/v1/kv/run/other/.lock", b"data")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/other/.lock", b"data")
     assert start("lock", "run/other", "true").wait(20) == 2
     assert "not used as a lock" in (tmp_path / "out").read_text()
-    assert ask(cluster_of_one, "GET", "/v1/kv/run/other/.lock")[0]["Value"] == "ZGF0YQ=="
+    assert call_api(cluster_of_one, "GET", "/v1/kv/run/other/.lock")[0]["Value"] == "ZGF0YQ=="
 
 
 # -- exec
 
 
 def test_keys_become_variables(start: Start, cluster_of_one: str, tmp_path: Path) -> None:
-    ask(cluster_of_one, "PUT", "/v1/kv/run/env/db/host", b"localhost")
-    ask(cluster_of_one, "PUT", "/v1/kv/run/env/db-port", b"5432")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/env/db/host", b"localhost")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/env/db-port", b"5432")
     script = 'echo "$DB_HOST:$DB_PORT:$HOME" ; exit 4'
     assert start("exec", "run/env/", "--", "sh", "-c", script).wait(20) == 4
     assert f"localhost:5432:{os.environ['HOME']}" in (tmp_path / "out").read_text()
@@ -313,35 +317,35 @@ def test_keys_become_variables(start: Start, cluster_of_one: str, tmp_path: Path
     assert sorted((tmp_path / "env").read_text().split()) == ["db_host=localhost", "db_port=5432"]
 
 
-def test_a_watched_command_starts_again_once_for_a_burst(
+def test_burst_of_changes_restarts_the_command_once(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     out = tmp_path / "out"
-    ask(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"0")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"0")
     script = "trap 'echo end; exit 3' TERM; echo is $NUMBER; while :; do sleep 0.05; done"
     process = start("exec", "--watch", "run/again/", "--", "sh", "-c", script)
     until(lambda: "is 0" in out.read_text())
     for number in range(1, 6):
-        ask(cluster_of_one, "PUT", "/v1/kv/run/again/number", str(number).encode())
+        call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", str(number).encode())
     until(lambda: "is 5" in out.read_text())
     assert re.findall(r"is \d|end", out.read_text()) == ["is 0", "end", "is 5"]
-    ask(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"5")  # nothing new
-    ask(cluster_of_one, "PUT", "/v1/kv/run/again/bad", b"\0")  # no variable can hold it
-    until(lambda: "the command keeps what it has" in out.read_text())
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"5")  # unchanged value
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/again/bad", b"\0")  # no variable can hold it
+    until(lambda: "the command keeps its current environment" in out.read_text())
     process.terminate()
     assert process.wait(20) == 3
     assert re.findall(r"is \d|end", out.read_text()) == ["is 0", "end", "is 5", "end"]
 
 
-def test_a_watched_command_can_get_a_signal_instead(
+def test_watched_command_can_be_signalled_instead_of_restarted(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     out = tmp_path / "out"
-    ask(cluster_of_one, "PUT", "/v1/kv/run/told/a", b"1")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/told/a", b"1")
     script = "trap 'echo told; exit 4' HUP; echo ready; while :; do sleep 0.05; done"
     process = start("exec", "--watch", "--signal", "hup", "run/told/", "--", "sh", "-c", script)
     until(lambda: "ready" in out.read_text())
-    ask(cluster_of_one, "PUT", "/v1/kv/run/told/b", b"2")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/told/b", b"2")
     assert process.wait(20) == 4
     assert start("exec", "--signal", "none", "run/told/", "true").wait(20) == 2
     assert start("exec", "--watch", "run/told/", "no-such-program").wait(20) == 127
@@ -350,16 +354,18 @@ def test_a_watched_command_can_get_a_signal_instead(
 # -- sync
 
 
-def test_a_folder_follows_the_keys(start: Start, cluster_of_one: str, tmp_path: Path) -> None:
+def test_sync_keeps_the_directory_up_to_date(
+    start: Start, cluster_of_one: str, tmp_path: Path
+) -> None:
     folder = tmp_path / "folder"
-    ask(cluster_of_one, "PUT", "/v1/kv/run/sync/db/host", b"one")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/sync/db/host", b"one")
     process = start("sync", "run/sync", str(folder))
     try:
         until((folder / "db" / "host").exists)
-        ask(cluster_of_one, "PUT", "/v1/kv/run/sync/db/..x", b"x")
+        call_api(cluster_of_one, "PUT", "/v1/kv/run/sync/db/..x", b"x")
         until(lambda: "'db/..x' cannot be a file" in (tmp_path / "out").read_text())
-        ask(cluster_of_one, "PUT", "/v1/kv/run/sync/name", b"two")
-        ask(cluster_of_one, "DELETE", "/v1/kv/run/sync/db/?recurse")
+        call_api(cluster_of_one, "PUT", "/v1/kv/run/sync/name", b"two")
+        call_api(cluster_of_one, "DELETE", "/v1/kv/run/sync/db/?recurse")
         until((folder / "name").exists)
         until(lambda: not (folder / "db").is_symlink())
         assert (folder / "name").read_bytes() == b"two"
@@ -373,16 +379,16 @@ def test_a_folder_follows_the_keys(start: Start, cluster_of_one: str, tmp_path: 
 # -- render
 
 
-def test_a_file_is_written_again(start: Start, cluster_of_one: str, tmp_path: Path) -> None:
-    ask(cluster_of_one, "PUT", "/v1/kv/run/render", b"one")
+def test_render_watch_updates_the_file(start: Start, cluster_of_one: str, tmp_path: Path) -> None:
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/render", b"one")
     (tmp_path / "a.j2").write_text("{{ key('run/render') }}")
     file, out = tmp_path / "a", tmp_path / "out"
     process = start("render", "--watch", "--run", "echo ran", "a.j2", "a")
     try:
         until(lambda: file.exists() and file.read_text() == "one")
-        ask(cluster_of_one, "DELETE", "/v1/kv/run/render")
-        until(lambda: "there is no key run/render; a stays as it is" in out.read_text())
-        ask(cluster_of_one, "PUT", "/v1/kv/run/render", b"two")
+        call_api(cluster_of_one, "DELETE", "/v1/kv/run/render")
+        until(lambda: "no such key: run/render; a is unchanged" in out.read_text())
+        call_api(cluster_of_one, "PUT", "/v1/kv/run/render", b"two")
         until(lambda: file.read_text() == "two")
         until(lambda: out.read_text().count("ran\n") == 2)
     finally:
@@ -397,22 +403,24 @@ def test_a_key_is_printed_now_and_at_each_change(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     out = tmp_path / "out"
-    ask(cluster_of_one, "PUT", "/v1/kv/run/watched", b"one")
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/watched", b"one")
     process = start("kv", "watch", "run/watched")
     try:
         until(lambda: out.read_text() == "one\n")
-        ask(cluster_of_one, "PUT", "/v1/kv/run/unrelated", b"x")
-        ask(cluster_of_one, "PUT", "/v1/kv/run/watched", b"two")
+        call_api(cluster_of_one, "PUT", "/v1/kv/run/unrelated", b"x")
+        call_api(cluster_of_one, "PUT", "/v1/kv/run/watched", b"two")
         until(lambda: out.read_text() == "one\ntwo\n")
-        ask(cluster_of_one, "DELETE", "/v1/kv/run/watched")
-        until(lambda: out.read_text() == "one\ntwo\nthe key is gone\n")
+        call_api(cluster_of_one, "DELETE", "/v1/kv/run/watched")
+        until(lambda: out.read_text() == "one\ntwo\nthe key does not exist\n")
     finally:
         process.kill()
         process.wait()
 
 
-def test_a_command_gets_the_state(start: Start, cluster_of_one: str, tmp_path: Path) -> None:
-    ask(cluster_of_one, "PUT", "/v1/kv/run/handled", b"one")
+def test_watch_command_gets_the_pair_and_its_index(
+    start: Start, cluster_of_one: str, tmp_path: Path
+) -> None:
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/handled", b"one")
     assert start("kv", "watch", "--once", "run/handled", "--", "sh", "-c",
                  "cat; echo $KVNODE_INDEX").wait(20) == 0  # fmt: skip
     document, index = (tmp_path / "out").read_text().splitlines()

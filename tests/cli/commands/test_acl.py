@@ -1,4 +1,4 @@
-"""``kvnode acl apply``, with what the chart gives it: who may do what afterwards."""
+"""``kvnode acl apply`` with the Helm chart's ACL file, and the permissions that result."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TOKENS = {name: str(uuid.uuid4()) for name in ("metrics", "jobs")}
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A node that refuses everything without a token."""
+    """A node with ACLs that deny by default."""
     node = Node(
         "--dev", "--http-port=0", "--peer-port=0", "--acl-enabled", "--acl-default-policy=deny",
         f"--acl-initial-management={MANAGEMENT}", cwd=tmp_path_factory.mktemp("node"),
@@ -41,7 +41,7 @@ def run(url: str, token: str, *words: str) -> Result:
 
 
 def document(folder: Path) -> dict[str, Any]:
-    """The chart's, with the Secrets that its Job mounts in a folder."""
+    """Return the chart's ACL file, and put the Secrets that its Job mounts into ``folder``."""
     for name, token in TOKENS.items():
         (folder / "acl").mkdir(exist_ok=True)
         (folder / "acl" / name).write_text(token + "\r\n", encoding="utf-8-sig")  # as on Windows
@@ -54,8 +54,8 @@ def document(folder: Path) -> dict[str, Any]:
     return found
 
 
-def test_tokens_of_the_chart_may_do_their_work_and_no_more(url: str, tmp_path: Path) -> None:
-    """And applying it again changes nothing, as Argo CD does."""
+def test_chart_tokens_have_only_the_permissions_they_need(url: str, tmp_path: Path) -> None:
+    """A second apply, as Argo CD runs it, changes nothing."""
     access, file = document(tmp_path), tmp_path / "access.json"
     file.write_text(json.dumps(access))
     assert run(url, "", "acl", "apply", str(file)).exit_code == 2
@@ -84,15 +84,15 @@ def test_tokens_of_the_chart_may_do_their_work_and_no_more(url: str, tmp_path: P
 def status(url: str, token: str) -> int:
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
     try:
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return int(answer.status)
+        with urllib.request.urlopen(request, timeout=10) as response:
+            return int(response.status)
     except urllib.error.HTTPError as error:
         error.close()
         return error.code
 
 
 def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path) -> None:
-    """Else whoever could log in by the old one still could."""
+    """Otherwise the old rule would still allow logins."""
     access, file = document(tmp_path), tmp_path / "access.json"
     for selector in ("", 'serviceaccount.name=="shop"'):
         access["BindingRules"][0]["Selector"] = selector
@@ -101,8 +101,8 @@ def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path)
     request = urllib.request.Request(
         f"{url}/v1/acl/binding-rules", headers={"X-Consul-Token": MANAGEMENT}
     )
-    with urllib.request.urlopen(request, timeout=10) as answer:
-        assert [rule["Selector"] for rule in json.load(answer)] == ['serviceaccount.name=="shop"']
+    with urllib.request.urlopen(request, timeout=10) as response:
+        assert [rule["Selector"] for rule in json.load(response)] == ['serviceaccount.name=="shop"']
 
 
 def test_second_apply_keeps_a_token_with_a_ttl_and_updates_bind_variables(
@@ -131,7 +131,7 @@ def test_second_apply_keeps_a_token_with_a_ttl_and_updates_bind_variables(
         '{"Tokens": [{"SecretID": "@/no/such/file"}]}',
     ],
 )
-def test_a_file_that_is_none_changes_nothing(text: str, tmp_path: Path) -> None:
+def test_invalid_file_is_a_usage_error(text: str, tmp_path: Path) -> None:
     (tmp_path / "access.json").write_text(text)
     assert (
         run("http://127.0.0.1:0", "", "acl", "apply", str(tmp_path / "access.json")).exit_code == 2

@@ -1,4 +1,4 @@
-"""One node as a process: how it starts, what it refuses, and how it ends."""
+"""``kvnode agent`` as a process: startup, startup errors and shutdown."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ PORTS = ("--http-port=0", "--peer-port=0", "--dns-port=0", "--bind=127.0.0.1")
 
 def put(url: str, key: str, value: bytes) -> None:
     request = urllib.request.Request(f"{url}/v1/kv/{key}", data=value, method="PUT")
-    with urllib.request.urlopen(request, timeout=10) as answer:
-        assert answer.read() == b"true"
+    with urllib.request.urlopen(request, timeout=10) as response:
+        assert response.read() == b"true"
 
 
 def get(url: str, key: str) -> bytes:
-    with urllib.request.urlopen(f"{url}/kv/{key}", timeout=10) as answer:
-        data: bytes = answer.read()
+    with urllib.request.urlopen(f"{url}/kv/{key}", timeout=10) as response:
+        data: bytes = response.read()
         return data
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGKILL])
-def test_data_are_there_again_however_the_node_ended(
+def test_data_survives_every_kind_of_shutdown(
     number: signal.Signals, start: Start, tmp_path: Path
 ) -> None:
-    """An acknowledged write is on the disk; an orderly stop exits with 0."""
+    """An acknowledged write is durable, and a graceful shutdown exits with 0."""
     flags = (f"--data-dir={tmp_path / 'd'}", "--bootstrap", "--node-name=n1", *PORTS)
     node = start(*flags)
     put(node.ready(), "k", b"kept")
@@ -51,7 +51,7 @@ def test_data_are_there_again_however_the_node_ended(
 
 @pytest.fixture
 def leaderless(start: Start, refusing: str) -> Any:
-    """A node that waits for two others for ever: a write is held for ``--leader-wait-s``."""
+    """A node that never gets a leader, so a write blocks for ``--leader-wait-s``."""
     return start(
         "--data-dir=d", "--node-name=n1", "--bootstrap-expect=3", f"--retry-join={refusing}",
         *PORTS, "--leader-wait-s=60",
@@ -59,7 +59,7 @@ def leaderless(start: Start, refusing: str) -> Any:
 
 
 def hold_a_write(node: Any) -> socket.socket:
-    """Send a write that cannot be answered yet; return its connection."""
+    """Send a write that blocks, and return its connection."""
     address = node.url.removeprefix("http://")
     host, _, port = address.partition(":")
     connection = socket.create_connection((host, int(port)), timeout=20)
@@ -68,8 +68,8 @@ def hold_a_write(node: Any) -> socket.socket:
     return connection
 
 
-def test_a_second_signal_ends_the_node_at_once(leaderless: Any) -> None:
-    """The first one waits for requests in progress; who asks twice does not want to wait."""
+def test_second_signal_exits_immediately(leaderless: Any) -> None:
+    """The first signal waits for pending requests."""
     node = leaderless
     with hold_a_write(node):
         node.process.send_signal(signal.SIGTERM)
@@ -78,8 +78,10 @@ def test_a_second_signal_ends_the_node_at_once(leaderless: Any) -> None:
     assert node.event("stopped_at_once")["signal"] == "SIGTERM"
 
 
-def test_a_signal_that_comes_before_the_node_can_take_it_waits(start: Start) -> None:
-    """Held before exec, as by a node that starts over: it stops in good order instead of half-way."""
+def test_signal_during_startup_is_deferred(start: Start) -> None:
+    """Signals are blocked across exec, as when a node restarts itself, so the shutdown is still
+    graceful.
+    """
     with signals.held():
         node = start("-dev", *PORTS, python=())
         node.process.send_signal(signal.SIGTERM)
@@ -88,14 +90,14 @@ def test_a_signal_that_comes_before_the_node_can_take_it_waits(start: Start) -> 
     node.event("node_stopped")
 
 
-def test_a_request_in_progress_is_answered_before_the_end(leaderless: Any) -> None:
-    """It was taken, so it gets an answer and not a broken connection: nothing was stored."""
+def test_pending_request_gets_a_response_before_shutdown(leaderless: Any) -> None:
+    """The client gets a definite error instead of a broken connection."""
     node = leaderless
     with hold_a_write(node) as connection:
         node.process.send_signal(signal.SIGTERM)
-        answer = connection.recv(65536)
-    assert answer.startswith(b"HTTP/1.1 500")
-    assert b"No cluster leader" in answer
+        response = connection.recv(65536)
+    assert response.startswith(b"HTTP/1.1 500")
+    assert b"No cluster leader" in response
     assert node.process.wait(20) == 0
 
 
@@ -103,8 +105,8 @@ def test_the_metrics_show_disk_memory_and_peers(start: Start) -> None:
     node = start("-dev", *PORTS)
     url = node.ready()
     put(url, "k", b"v")
-    with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
-        text = answer.read().decode()
+    with urllib.request.urlopen(f"{url}/metrics", timeout=10) as response:
+        text = response.read().decode()
     values = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
     assert float(values["kvnode_log_syncs_total"]) >= 1
     assert float(values["kvnode_volume_free_bytes"]) > 0
@@ -113,15 +115,15 @@ def test_the_metrics_show_disk_memory_and_peers(start: Start) -> None:
     assert values["kvnode_peers_refused_total"] == "0.0"
 
 
-def test_assertions_may_not_be_removed(start: Start, tmp_path: Path) -> None:
-    """RC-75: they are the last line of defence of the data."""
+def test_python_without_assertions_is_rejected(start: Start, tmp_path: Path) -> None:
+    """RC-75: assertions are the last defence against corrupting data."""
     node = start("-dev", *PORTS, python=("-O",))
     assert node.process.wait(20) == 2
     assert "python -O" in node.log.read_text()
 
 
 @pytest.mark.parametrize("flag", ["--http-port", "--peer-port"])
-def test_a_taken_port_is_exit_code_1_and_named(flag: str, start: Start) -> None:
+def test_port_in_use_exits_with_1_and_names_the_flag(flag: str, start: Start) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -137,10 +139,10 @@ def test_a_taken_port_is_exit_code_1_and_named(flag: str, start: Start) -> None:
     ("hosts", "answering"),
     [("127.0.0.1 127.0.0.2", ("127.0.0.1", "127.0.0.2")), ("::", ("127.0.0.1", "::1"))],
 )
-def test_clients_come_to_every_address(
+def test_node_listens_on_every_client_address(
     hosts: str, answering: tuple[str, ...], tls: bool, start: Start, tmp_path: Path
 ) -> None:
-    """As Consul listens; and so does the peer port, where ``::`` is IPv4 as well."""
+    """As in Consul, ``::`` includes IPv4, for the peer port too."""
     files = Files(tmp_path)
     files.issue()
     flags = (
@@ -158,7 +160,7 @@ def test_clients_come_to_every_address(
 
 
 def test_one_process_per_directory(start: Start, tmp_path: Path) -> None:
-    """RC-52; and the first one is not disturbed."""
+    """RC-52. The first process is not disturbed."""
     flags = (f"--data-dir={tmp_path / 'd'}", "--bootstrap", "--node-name=n1", *PORTS)
     first = start(*flags)
     url = first.ready()
@@ -168,7 +170,7 @@ def test_one_process_per_directory(start: Start, tmp_path: Path) -> None:
     put(url, "k", b"v")
 
 
-def test_another_nodes_directory_is_refused(start: Start, tmp_path: Path) -> None:
+def test_data_directory_of_another_node_is_rejected(start: Start, tmp_path: Path) -> None:
     flags = (f"--data-dir={tmp_path / 'd'}", "--bootstrap", *PORTS)
     first = start(*flags, "--node-name=n1")
     first.ready()
@@ -177,17 +179,17 @@ def test_another_nodes_directory_is_refused(start: Start, tmp_path: Path) -> Non
     assert second.process.wait(20) == 1
 
 
-def test_what_is_no_address_is_exit_code_2(start: Start) -> None:
+def test_invalid_join_address_exits_with_2(start: Start) -> None:
     node = start("-dev", *PORTS, "--retry-join=a b")
     assert node.process.wait(20) == 2
     assert "retry-join" in node.event("settings_refused")["error"]
 
 
-def test_sighup_reads_the_log_level_again(start: Start, tmp_path: Path) -> None:
+def test_sighup_reloads_the_log_level(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "c.json"
     file.write_text('{"log_level": "warn"}')
     node = start("-dev", *PORTS, f"--config-file={file}", f"--pid-file={tmp_path / 'pid'}")
-    # Silent until then: only warnings are logged. The pid file says that signals are taken.
+    # Only warnings are logged so far, so wait for the pid file and the signal handler instead.
     pid = tmp_path / "pid"
     wait_until(lambda: pid.exists() and pid.read_text().strip() == str(node.process.pid))
     wait_for_signal_handler(node.process.pid)
@@ -208,11 +210,11 @@ def wait_until(condition: Callable[[], bool]) -> None:
         if condition():
             return
         clock.wait(0.02)
-    raise AssertionError("it did not happen in time")
+    raise AssertionError("the condition was not met in time")
 
 
 def wait_for_signal_handler(pid: int) -> None:
-    """Wait until SIGHUP is caught; before that it would end the process."""
+    """Wait until the process handles SIGHUP. Before that, the signal would terminate it."""
 
     def is_caught() -> bool:
         status = Path(f"/proc/{pid}/status").read_text()
@@ -222,8 +224,8 @@ def wait_for_signal_handler(pid: int) -> None:
     wait_until(is_caught)
 
 
-def test_a_consul_suites_configuration_starts_a_node(start: Start, tmp_path: Path) -> None:
-    """A JSON file with Consul's members, among them many that mean nothing here."""
+def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_path: Path) -> None:
+    """The file has many Consul keys that have no effect in kvnode."""
     document = {
         "node_name": "suite", "node_id": "adf4238a-882b-9ddc-4a9d-5b6758e4159e",
         "data_dir": str(tmp_path / "d"), "server": True, "bootstrap": True, "node_meta": {"zone": "a"},
@@ -244,17 +246,21 @@ def test_a_consul_suites_configuration_starts_a_node(start: Start, tmp_path: Pat
         time.sleep(0.05)
     assert listed[0]["ID"] == document["node_id"]
     assert listed[0]["Meta"] == {"consul-network-segment": "", "zone": "a"}
-    told = [(line["event"], line["detail"].split()[0]) for line in node.lines() if "detail" in line]
-    assert told == [("member_ignored", "unheard_of.x")]
+    logged = [
+        (line["event"], line["detail"].split()[0]) for line in node.lines() if "detail" in line
+    ]
+    assert logged == [("member_ignored", "unheard_of.x")]
 
 
 def get_json(url: str) -> Any:
-    with urllib.request.urlopen(url, timeout=10) as answer:
-        return json.loads(answer.read())
+    with urllib.request.urlopen(url, timeout=10) as response:
+        return json.loads(response.read())
 
 
-def test_a_consul_manifests_flags_start_a_node(start: Start, tmp_path: Path, refusing: str) -> None:
-    """With one node: folders where files are expected, and files missing."""
+def test_flags_of_a_consul_manifest_start_a_node(
+    start: Start, tmp_path: Path, refusing: str
+) -> None:
+    """The manifest passes directories where files are expected."""
     (tmp_path / "log").mkdir()
     (tmp_path / "config").mkdir()
     node = start(
@@ -269,10 +275,8 @@ def test_a_consul_manifests_flags_start_a_node(start: Start, tmp_path: Path, ref
     wait_until(lambda: "node_started" in copy.read_text())  # stderr has each line first
 
 
-def test_a_certificate_that_no_peer_would_accept_is_exit_code_2(
-    start: Start, tmp_path: Path
-) -> None:
-    """Nothing was opened, so nothing is left behind."""
+def test_certificate_without_server_usage_exits_with_2(start: Start, tmp_path: Path) -> None:
+    """The check runs before the data directory is created."""
     files = Files(tmp_path / "tls")
     files.issue(server=False)
     data = tmp_path / "never"

@@ -1,4 +1,4 @@
-"""``kvnode bench`` as a user types it."""
+"""``kvnode bench`` as a process."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def bench(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_a_short_load_gives_figures_and_leaves_nothing_behind(cluster_of_one: str) -> None:
-    """JSON on stdout, live figures on stderr, exit code 0."""
+def test_short_run_reports_results_and_deletes_its_keys(cluster_of_one: str) -> None:
+    """The JSON result goes to stdout and the progress to stderr."""
     done = bench(
         "-d", "1.2", "-c", "4", "--keys", "20", "--mix", "put,get=3,stale,list,delete",
         "--verify", "-o", "json", "--http-addr", cluster_of_one,
@@ -37,32 +37,29 @@ def test_a_short_load_gives_figures_and_leaves_nothing_behind(cluster_of_one: st
         assert figures["refused"] == figures["failed"] == figures["unknown"] == 0
         assert 0 < figures["latency_ms"]["p50"] <= figures["latency_ms"]["max"]
     assert "/s" in done.stderr
-    with urllib.request.urlopen(f"{cluster_of_one}/v1/kv/?keys", timeout=5) as answer:
-        assert not [key for key in json.load(answer) if key.startswith("kvnode-bench/")]
+    with urllib.request.urlopen(f"{cluster_of_one}/v1/kv/?keys", timeout=5) as response:
+        assert not [key for key in json.load(response) if key.startswith("kvnode-bench/")]
 
 
 @pytest.mark.slow
-def test_a_table_is_printed_for_people(cluster_of_one: str) -> None:
-    """And --quiet leaves the live figures out."""
+def test_default_output_is_a_table(cluster_of_one: str) -> None:
     done = bench("-d", "0.3", "-c", "2", "--keys", "2", "-q", "--http-addr", cluster_of_one)
     assert done.returncode == 0, done.stderr
     assert done.stdout.split()[:2] == ["operation", "answered"]
-    assert "answers in" in done.stderr
+    assert "responses in" in done.stderr
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong", [["--mix", "put=x"], ["--mix", "fly"], ["--mix", ""], ["--value-bytes", "1"]]
 )
-def test_a_wrong_wish_is_exit_code_two(wrong: list[str]) -> None:
-    """Nothing was asked of anybody."""
+def test_invalid_option_exits_with_2(wrong: list[str]) -> None:
     done = bench(*wrong)
     assert done.returncode == 2
     assert done.stderr.startswith("kvnode: ")
 
 
-def test_a_mix_is_names_with_weights() -> None:
-    """A name alone weighs one."""
+def test_mix_is_parsed_with_default_weight_1() -> None:
     assert parse_mix("put=20, get") == {Operation.PUT: 20, Operation.GET: 1}
     with pytest.raises(BadRequest, match="stale"):
         parse_mix("put=,get")

@@ -14,7 +14,7 @@ from tests.ports import free_ports
 
 
 @pytest.mark.slow
-def test_what_a_key_was_can_be_read_and_brought_back(run: Run) -> None:
+def test_old_values_can_be_read_and_rolled_back(run: Run) -> None:
     for value in ("one", "two"):
         run("kv", "put", "--flags", "7", "past", value)
     run("kv", "delete", "past")
@@ -28,7 +28,7 @@ def test_what_a_key_was_can_be_read_and_brought_back(run: Run) -> None:
     detailed = json.loads(run("kv", "get", "past", "-o", "json").stdout)
     assert (detailed["value"], detailed["flags"]) == ("two", 7)
     rolled = run("kv", "rollback", "past", str(deleted))
-    assert "past is as it was" in rolled.stderr
+    assert "rolled back past" in rolled.stderr
     assert run("kv", "get", "past").exit_code == 1
 
     lines = run("kv", "history", "past").stdout.splitlines()
@@ -36,23 +36,23 @@ def test_what_a_key_was_can_be_read_and_brought_back(run: Run) -> None:
     assert lines[1].split()[1:] == ["delete", "-", "-", "(deleted)"]
     assert lines[2].split()[1:] == ["put", "7", "-", "two"]
     cut = run("kv", "history", "-n", "2", "past")
-    assert "there are older ones" in cut.stderr
+    assert "older revisions exist" in cut.stderr
 
 
-def test_nothing_is_known_of_a_key_is_exit_code_1(run: Run) -> None:
+def test_key_without_history_exits_with_1(run: Run) -> None:
     missing = run("kv", "history", "never")
     assert (missing.exit_code, missing.stdout) == (1, "")
-    assert "nothing is known of never" in missing.stderr
+    assert "no history for never" in missing.stderr
 
 
-def test_an_index_outside_of_the_window_is_exit_code_2(run: Run) -> None:
+def test_future_index_exits_with_2(run: Run) -> None:
     ahead = run("kv", "get", "--as-of", "99999999", "past")
     assert ahead.exit_code == 2
     assert "lies in the future" in ahead.stderr
 
 
 @pytest.mark.slow
-def test_changes_are_printed_as_they_happened(run: Run) -> None:
+def test_changes_are_printed_in_order(run: Run) -> None:
     run("kv", "put", "feed/a", "1")
     start = json.loads(run("kv", "get", "feed/a", "-o", "json").stdout)["modify_index"]
     run("kv", "put", "feed/a", "2")
@@ -72,7 +72,7 @@ def test_changes_are_printed_as_they_happened(run: Run) -> None:
     )  # fmt: skip
 
 
-def test_the_state_can_come_first(run: Run) -> None:
+def test_initial_prints_existing_keys_first(run: Run) -> None:
     for number in range(3):
         run("kv", "put", f"state/{number}", "\n")
     text = run("kv", "changes", "state/", "--initial", "-n", "3").stdout
@@ -81,7 +81,7 @@ def test_the_state_can_come_first(run: Run) -> None:
     ]
 
 
-def test_a_compacted_point_is_exit_code_2(run: Run) -> None:
+def test_since_outside_the_history_exits_with_2(run: Run) -> None:
     ahead = run("kv", "changes", "--since", "99999999")
     assert ahead.exit_code == 2
 

@@ -1,4 +1,4 @@
-"""What TAB offers."""
+"""Shell completion, tested in bash."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def functions() -> str:
 
 
 def offered(functions: str, address: str, *words: str) -> list[str]:
-    """What bash offers for the last word."""
+    """Return bash's completions for the last word."""
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     press = 'COMP_WORDS=(kvnode "$@") COMP_CWORD=$#; _kvnode; printf "%s\\n" "${COMPREPLY[@]}"'
     done = subprocess.run(
@@ -33,18 +33,18 @@ def offered(functions: str, address: str, *words: str) -> list[str]:
     return done.stdout.split()
 
 
-def test_commands_and_options(functions: str, refusing: str) -> None:
+def test_commands_and_options_are_completed(functions: str, refusing: str) -> None:
     assert offered(functions, refusing, "me") == ["members"]
     assert offered(functions, refusing, "--http-addr", "x", "operator", "raft", "l") == [
         "list-peers"
     ]
     assert offered(functions, refusing, "kv", "get", "--de") == ["--detailed"]
     assert offered(functions, refusing, "kv", "get", "") == [], (
-        "nobody answers, and nothing is said"
+        "an unreachable cluster gives no completions and no error"
     )
 
 
-def test_keys_folder_by_folder(functions: str, cluster_of_one: str) -> None:
+def test_keys_are_completed_one_segment_at_a_time(functions: str, cluster_of_one: str) -> None:
     for key in ("tab/a", "tab/b/c"):
         CliRunner().invoke(app, ["kv", "put", key, ""], env={"KVNODE_HTTP_ADDR": cluster_of_one})
     CliRunner().invoke(app, ["kv", "put", "pay;id", ""], env={"KVNODE_HTTP_ADDR": cluster_of_one})

@@ -1,4 +1,4 @@
-"""``kvnode dev``: a whole cluster on this machine, from its first start to its end."""
+"""``kvnode dev``: starting, stopping and restarting a local cluster."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from kvnode.config import load
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.timeout(240)
-"""Starts, elections and stops of three processes, on a machine that may be busy."""
+"""Allows for three processes to start, elect a leader and stop on a busy machine."""
 
 Result = subprocess.CompletedProcess[str]
 
@@ -43,7 +43,9 @@ def kvnode(*words: str, timeout: float = 90) -> Result:
 
 
 def eventually(good: Callable[[Result], bool], *words: str) -> None:
-    """Ask for a while: one node knows a leader before another listens, and a leader may lose its office."""
+    """Retry a command until ``good`` accepts its result. A node may not listen yet, or the leader may
+    change.
+    """
     deadline = time.monotonic() + 20
     while not good(done := kvnode(*words)):
         assert time.monotonic() < deadline, done
@@ -54,7 +56,7 @@ def succeeded(done: Result) -> bool:
     return done.returncode == 0
 
 
-def said_kept(done: Result) -> bool:
+def printed_kept(done: Result) -> bool:
     return done.stdout == "kept"
 
 
@@ -62,16 +64,16 @@ def plan(data_dir: Path, nodes: int = 3) -> Plan:
     return Plan(nodes=nodes, data_dir=data_dir, http_port=8500, peer_port=8300)
 
 
-def test_the_nodes_flags_are_settings_that_fit_together(tmp_path: Path) -> None:
+def test_generated_flags_are_valid_settings(tmp_path: Path) -> None:
     for ordinal in range(3):
         config = load(agent_argv(plan(tmp_path), ordinal), {}).config
         assert config.node_name == f"kvnode-{ordinal}"
         assert (config.http_port, config.peer_port) == (8500 + ordinal, 8300 + ordinal)
         assert (config.bootstrap_expect, len(config.retry_join)) == (3, 3)
-        assert (config.bind, config.client) == ("127.0.0.1", "127.0.0.1"), "nobody else gets in"
+        assert (config.bind, config.client) == ("127.0.0.1", "127.0.0.1"), "loopback only"
 
 
-def test_a_directory_remembers_its_nodes(tmp_path: Path) -> None:
+def test_nodes_are_found_in_the_data_directory(tmp_path: Path) -> None:
     for name in ("kvnode-10", "kvnode-2", "kvnode-0", "kvnode-x", "other"):
         (tmp_path / name).mkdir()
     (tmp_path / "kvnode-1").write_text("a file")
@@ -91,17 +93,17 @@ def test_one_supervisor_per_directory(tmp_path: Path) -> None:
     assert running(tmp_path) is None
 
 
-def test_what_a_killed_supervisor_left_behind_names_no_process(tmp_path: Path) -> None:
-    """Its process id may be somebody else's by now: stop must not touch it."""
+def test_state_file_of_a_killed_supervisor_is_ignored(tmp_path: Path) -> None:
+    """Its process ID may have been reused, so ``stop`` must not signal it."""
     (tmp_path / "dev.json").write_text(json.dumps({"pid": os.getpid(), "names": [], "urls": []}))
     (tmp_path / "dev.lock").touch()
     assert running(tmp_path) is None
     with (tmp_path / "dev.lock").open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        assert running(tmp_path) is not None, "the lock is what tells"
+        assert running(tmp_path) is not None, "the lock decides"
 
 
-def test_a_file_system_without_locks_is_named(
+def test_file_system_without_locks_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unsupported(*_: object) -> None:
@@ -109,7 +111,7 @@ def test_a_file_system_without_locks_is_named(
 
     monkeypatch.setattr(fcntl, "flock", unsupported)
     with (
-        pytest.raises(OSError, match=r"the file system has no locks.*dev\.lock"),
+        pytest.raises(OSError, match=r"the file system does not support locks.*dev\.lock"),
         holding(plan(tmp_path)),
     ):
         pass
@@ -117,7 +119,7 @@ def test_a_file_system_without_locks_is_named(
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[tuple[str, ...]]:
-    """Flags of one ``dev`` cluster; stopped at the end."""
+    """The flags of a ``dev`` cluster, which is stopped after the test."""
     where = (f"--data-dir={tmp_path / 'data'}",)
     base = free_ports(6)[0]
     yield (*where, f"--http-port={base}", f"--peer-port={base + 3}")
@@ -125,7 +127,7 @@ def cluster(tmp_path: Path) -> Iterator[tuple[str, ...]]:
 
 
 @pytest.mark.chaos
-def test_a_cluster_is_stopped_and_found_again(cluster: tuple[str, ...], tmp_path: Path) -> None:
+def test_cluster_keeps_its_data_across_a_restart(cluster: tuple[str, ...], tmp_path: Path) -> None:
     data_dir, http = cluster[0], cluster[1].partition("=")[2]
     address = ("--http-addr", f"127.0.0.1:{http}")
     third = ("--http-addr", f"127.0.0.1:{int(http) + 2}")
@@ -134,7 +136,7 @@ def test_a_cluster_is_stopped_and_found_again(cluster: tuple[str, ...], tmp_path
     assert first.returncode == 0, first.stderr
     assert f"curl http://127.0.0.1:{int(http) + 2}/kv/greeting" in first.stderr
     eventually(succeeded, "kv", "put", "k", "kept", *address)
-    eventually(said_kept, "kv", "get", "k", *third)
+    eventually(printed_kept, "kv", "get", "k", *third)
     again = kvnode("dev", "--detach", *cluster)
     assert again.returncode == 0
     assert "already running" in again.stderr
@@ -153,14 +155,14 @@ def test_a_cluster_is_stopped_and_found_again(cluster: tuple[str, ...], tmp_path
     assert kvnode("dev", "status", data_dir).returncode == 1
     assert kvnode("kv", "get", "k", *address).returncode == 1
     assert kvnode("dev", "--detach", *cluster).returncode == 0
-    eventually(said_kept, "kv", "get", "k", *third)
+    eventually(printed_kept, "kv", "get", "k", *third)
 
 
 @pytest.mark.chaos
-def test_a_node_that_dies_is_reported_and_the_others_go_on(
+def test_dead_node_is_reported_and_the_others_continue(
     cluster: tuple[str, ...], tmp_path: Path
 ) -> None:
-    """It is started again only when somebody says so: whoever plays with failures wants to see them."""
+    """The node is restarted only on request, so that users can experiment with failures."""
     assert kvnode("dev", "--detach", *cluster).returncode == 0
     http = cluster[1].partition("=")[2]
     log = tmp_path / "data" / "dev.log"
@@ -168,14 +170,14 @@ def test_a_node_that_dies_is_reported_and_the_others_go_on(
     os.kill(victim, signal.SIGKILL)
     clock = threading.Event()
     for _ in range(1000):
-        if "kvnode-2 ended by itself: signal SIGKILL" in log.read_text():
+        if "kvnode-2 exited unexpectedly: signal SIGKILL" in log.read_text():
             break
         clock.wait(0.02)
     else:
         raise AssertionError(log.read_text())
     eventually(succeeded, "kv", "put", "k", "v", "--http-addr", f"127.0.0.1:{http}")
-    told = kvnode("dev", "status", cluster[0], "-o", "json")
-    assert [row["role"] == "dead" for row in json.loads(told.stdout)] == [False, False, True]
+    status = kvnode("dev", "status", cluster[0], "-o", "json")
+    assert [row["role"] == "dead" for row in json.loads(status.stdout)] == [False, False, True]
 
     started = kvnode("dev", "start", "kvnode-2", cluster[0])
     assert (started.returncode, node_pid(tmp_path / "data" / "kvnode-2") != victim) == (0, True)
@@ -191,15 +193,15 @@ def test_a_node_that_dies_is_reported_and_the_others_go_on(
 
 
 @pytest.mark.chaos
-def test_who_leads_is_known_without_a_token(cluster: tuple[str, ...]) -> None:
+def test_status_shows_the_leader_without_a_token(cluster: tuple[str, ...]) -> None:
     rules = ("--", "--acl-enabled", "--acl-default-policy=deny")
     assert kvnode("dev", "--detach", "--nodes=1", *cluster, *rules).returncode == 0
-    told = kvnode("dev", "status", cluster[0], "-o", "json")
-    assert (told.returncode, json.loads(told.stdout)[0]["role"]) == (0, "leader")
+    status = kvnode("dev", "status", cluster[0], "-o", "json")
+    assert (status.returncode, json.loads(status.stdout)[0]["role"]) == (0, "leader")
 
 
 def node_pid(data_dir: Path) -> int:
-    """Find the process by its flags: one of those that this test started."""
+    """Find a node that this test started by its data directory."""
     flag = f"--data-dir={data_dir}".encode()
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
@@ -212,7 +214,7 @@ def node_pid(data_dir: Path) -> int:
 
 @pytest.mark.chaos
 def test_nodes_do_not_outlive_a_killed_supervisor(cluster: tuple[str, ...], tmp_path: Path) -> None:
-    """The kernel tells them (Linux), so that no port stays taken by something forgotten."""
+    """Linux signals the orphaned nodes, so that their ports are freed."""
     assert kvnode("dev", "--detach", *cluster).returncode == 0
     state = running(tmp_path / "data")
     assert state is not None
@@ -223,17 +225,15 @@ def test_nodes_do_not_outlive_a_killed_supervisor(cluster: tuple[str, ...], tmp_
         if not Path(f"/proc/{node}").exists():
             return
         clock.wait(0.02)
-    raise AssertionError("the node lives on")
+    raise AssertionError("the node is still running")
 
 
 @pytest.mark.chaos
-def test_a_cluster_that_cannot_start_says_where_to_look(
-    cluster: tuple[str, ...], tmp_path: Path
-) -> None:
+def test_port_in_use_is_reported_with_a_remedy(cluster: tuple[str, ...], tmp_path: Path) -> None:
     port = int(cluster[1].partition("=")[2])
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", port))
         taken.listen()
         done = kvnode("dev", "--detach", "--nodes=1", *cluster)
     assert done.returncode == 1
-    assert f"port {port}: Address already in use; --http-port" in done.stderr
+    assert f"port {port}: Address already in use; choose others with --http-port" in done.stderr

@@ -1,4 +1,4 @@
-"""``kvnode kv export`` and ``import``; ``kvnode operator autopilot``."""
+"""``kvnode kv export``, ``kv import``, ``sync``, ``operator autopilot``, and the variables of ``exec``."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.cli.conftest import Run
 
 
 @pytest.mark.slow
-def test_what_is_exported_can_be_imported(run: Run, tmp_path: Path) -> None:
-    """Bytes, flags and odd names included, in the format of ``consul kv export``."""
+def test_export_and_import_round_trip(run: Run, tmp_path: Path) -> None:
+    """Binary values, flags and unusual names survive in the format of ``consul kv export``."""
     values = {f"exp/{n:03}": bytes([n, 255 - n]) for n in range(40)} | {"exp/ç: x": b""}
     for number, (key, value) in enumerate(values.items()):
         file = tmp_path / "value"
@@ -35,7 +35,7 @@ def test_what_is_exported_can_be_imported(run: Run, tmp_path: Path) -> None:
     assert len(json.loads(run("kv", "export", "copy/exp/").stdout)) == 41
 
 
-def test_nothing_exported_is_an_empty_array(run: Run) -> None:
+def test_empty_export_is_an_empty_array(run: Run) -> None:
     assert json.loads(run("kv", "export", "nothing/").stdout) == []
     assert run("kv", "import", "[]").exit_code == 0
 
@@ -49,19 +49,19 @@ def test_nothing_exported_is_an_empty_array(run: Run) -> None:
         '[{"key":"ok","value":"eA=="},{"key":"a","value":"eA"}]',
     ],
 )  # fmt: skip
-def test_what_is_no_export_is_refused_before_anything_is_stored(run: Run, document: str) -> None:
+def test_invalid_export_is_rejected_before_anything_is_stored(run: Run, document: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         parse(document.encode())
     done = run("kv", "import", stdin=document.encode())
     assert done.exit_code == 2
-    assert "this is no export" in done.stderr
+    assert "not a valid export" in done.stderr
     assert run("kv", "get", "ok").exit_code == 1
 
 
-def test_an_export_says_what_json_cannot_hold(run: Run) -> None:
+def test_export_warns_about_keys_that_are_not_utf8(run: Run) -> None:
     odd = b"bytes/caf\xe9".decode(errors="surrogateescape")
     assert run("kv", "put", odd, "x").exit_code == 0
-    assert "no UTF-8 have other names in JSON: 1" in run("kv", "export", "bytes/").stderr
+    assert "were renamed in the JSON: 1" in run("kv", "export", "bytes/").stderr
     assert run("kv", "delete", odd).exit_code == 0
     assert run("kv", "export", "bytes/").stderr == ""
 
@@ -83,28 +83,28 @@ ENTRY = '{"LockIndex":0,"Key":"a","Flags":42,"Value":"eA==","CreateIndex":13,"Mo
     ],
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-def test_what_consul_takes_and_people_save(document: str, encoding: str) -> None:
-    """Member names in any letter case, wrapped base64; PowerShell saves UTF-16."""
+def test_export_variants_and_encodings_are_accepted(document: str, encoding: str) -> None:
+    """Field names are case-insensitive, base64 may be wrapped, and PowerShell saves UTF-16."""
     assert parse(f"\r\n{document}\r\n".encode(encoding)) == [("a", b"x", 42)]
 
 
-def test_a_value_is_empty_only_where_the_document_says_so() -> None:
+def test_empty_value_must_be_explicit() -> None:
     assert parse(b'[{"key":"a","flags":null,"value":null},{"key":"b","value":""}]') == [
         ("a", b"", 0),
         ("b", b"", 0),
     ]
-    with pytest.raises(ValueError, match="b: there is no value"):
+    with pytest.raises(ValueError, match="b: missing value"):
         parse(b'[{"key":"b","flags":7}]')
 
 
-def test_an_import_that_does_not_fit_together_is_refused() -> None:
+def test_malformed_json_is_rejected() -> None:
     with pytest.raises(ValueError, match="more than one"):
         parse(b"[][]")
     with pytest.raises(ValueError, match="invalid UTF-8 at byte 9"):
         parse(b'[{"key":"\xe9","value":""}]')
 
 
-def test_a_file_is_meant_without_the_sign_for_it(run: Run, tmp_path: Path) -> None:
+def test_at_sign_before_a_file_name_is_optional(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "my export.json"
     file.write_text('[{"key":"named/a","value":"eA=="}]')
     for given in (str(file), f"@{file}", file.read_text()):
@@ -118,15 +118,15 @@ def test_a_file_is_meant_without_the_sign_for_it(run: Run, tmp_path: Path) -> No
     )
 
 
-def test_an_import_that_is_refused_midway_says_where(run: Run) -> None:
+def test_partial_import_names_the_failed_key(run: Run) -> None:
     rows = [{"key": "mid/a", "value": ""}, {"key": "/slash", "value": ""}]
     done = run("kv", "import", stdin=json.dumps(rows).encode())
     assert done.exit_code == 2
     assert "/slash was not" in done.stderr
 
 
-def test_what_would_change_and_what_is_gone(run: Run, tmp_path: Path) -> None:
-    """An import is one step, so a reader never sees half of it."""
+def test_dry_run_and_prune(run: Run, tmp_path: Path) -> None:
+    """An import is one transaction, so all its keys have the same index."""
     file = tmp_path / "app.yaml"
     file.write_text("db:\n  host: one\n  port: 5432\n")
     assert run("kv", "import", "--prefix", "tree/", str(file), "color=red").exit_code == 0
@@ -139,23 +139,23 @@ def test_what_would_change_and_what_is_gone(run: Run, tmp_path: Path) -> None:
     words = ("kv", "import", "--prefix", "tree/", "--prune", str(file))
     shown = run(*words, "--dry-run")
     assert shown.stdout == "- tree/color\n~ tree/db/host\n+ tree/db/name\n"
-    assert shown.stderr == "would add 1 keys, change 1, remove 1; 1 are the same\n"
+    assert shown.stderr == "would add 1 keys, change 1, remove 1; 1 unchanged\n"
     assert json.loads(run(*words, "--dry-run", "-o", "json").stdout) == {
         "add": ["tree/db/name"], "change": ["tree/db/host"], "remove": ["tree/color"], "same": 1,
     }  # fmt: skip
     assert run("kv", "get", "tree/color").stdout == "red"
-    assert run(*words).stderr.startswith("removing 1 keys below tree/\n")
+    assert run(*words).stderr.startswith("removing 1 keys under tree/\n")
     exported = run("kv", "export", "--format", "yaml", "tree/")
     assert exported.stdout == "db:\n  host: two\n  name: x\n  port: '5432'\n"
     assert run("kv", "get", "tree-other").exit_code == 0
     for prefix in ("", "tree"):
         assert run("kv", "import", "--prefix", prefix, "--prune", str(file)).exit_code == 2
-    refused = run("kv", "export", "--format", "env", "tree/")
-    assert (refused.exit_code, refused.stdout) == (1, "")
-    assert "env cannot hold db/host, db/name, db/port;" in refused.stderr
+    rejected = run("kv", "export", "--format", "env", "tree/")
+    assert (rejected.exit_code, rejected.stdout) == (1, "")
+    assert "env cannot represent db/host, db/name, db/port;" in rejected.stderr
 
 
-def test_values_on_the_command_line_may_be_anything(run: Run) -> None:
+def test_inline_values_may_be_long_or_binary(run: Run) -> None:
     odd = b"\xff".decode(errors="surrogateescape")
     words = ("kv", "import", "--prefix", "odd/", f".a={'x' * 5000}", f".b={odd}")
     assert run(*words, "--dry-run").stdout == "+ odd/.a\n+ odd/.b\n"
@@ -164,7 +164,7 @@ def test_values_on_the_command_line_may_be_anything(run: Run) -> None:
     assert run("kv", "get", "odd/.b").stdout_bytes == b"\xff"
 
 
-def test_folders_of_web_interfaces_are_no_entries(run: Run) -> None:
+def test_folder_markers_are_exported_only_in_consul_format(run: Run) -> None:
     for key, value in (("ui/", ""), ("ui/db/", ""), ("ui/name", "x")):
         assert run("kv", "put", key, value).exit_code == 0
     assert run("kv", "export", "--format", "env", "ui/").stdout == "name=x\n"
@@ -172,7 +172,7 @@ def test_folders_of_web_interfaces_are_no_entries(run: Run) -> None:
     assert len(json.loads(run("kv", "export", "ui/").stdout)) == 3
 
 
-def test_a_folder_goes_into_the_store_and_comes_back(run: Run, tmp_path: Path) -> None:
+def test_directory_round_trip_through_sync(run: Run, tmp_path: Path) -> None:
     source, target = tmp_path / "source", tmp_path / "target"
     (source / "db").mkdir(parents=True)
     (source / "db" / "host").write_bytes(b"\xffone\r\n")
@@ -187,12 +187,12 @@ def test_a_folder_goes_into_the_store_and_comes_back(run: Run, tmp_path: Path) -
     assert run("kv", "list", "pushed").stdout == "pushed/db/host\n"
     for words in (("--once", "none/"), ("--prune", "pushed/"), ("--push", "none")):
         assert run("sync", *words, str(target)).exit_code != 0
-    refused = run("sync", "pushed", __file__)
-    assert refused.exit_code == 2
-    assert "is no folder" in refused.stderr
+    rejected = run("sync", "pushed", __file__)
+    assert rejected.exit_code == 2
+    assert "is not a directory" in rejected.stderr
 
 
-def test_autopilot(run: Run) -> None:
+def test_autopilot_configuration_and_health(run: Run) -> None:
     before = json.loads(run("operator", "autopilot", "get-config", "-o", "json").stdout)
     changed = run("operator", "autopilot", "set-config", "--no-cleanup-dead-servers",
                   "--last-contact-threshold", "2s")  # fmt: skip
@@ -214,8 +214,8 @@ def test_autopilot(run: Run) -> None:
 
 
 @pytest.mark.parametrize("saved", [b"db.local", b"db.local\n", b"\xef\xbb\xbfdb.local\r\n"])
-def test_a_variable_holds_the_text_and_not_the_file(saved: bytes) -> None:
-    """``echo db.local | kvnode kv put app/host -`` stores a line end, which no host name has."""
+def test_variable_has_no_bom_or_trailing_newline(saved: bytes) -> None:
+    """``echo db.local | kvnode kv put app/host -`` stores a newline, which would break the host name."""
     assert variables("p/", [pair("p/host", saved)], upper=True) == {b"HOST": b"db.local"}
 
 
@@ -225,7 +225,7 @@ def pair(key: str, value: bytes = b"") -> KVPair:
     )
 
 
-def test_names_of_variables() -> None:
+def test_keys_map_to_valid_variable_names() -> None:
     pairs = [pair("p/a/b", b"1"), pair("p/1st", b"2"), pair("p/ü", b"3"), pair("p/folder/")]
     assert variables("p/", pairs, upper=True) == {b"A_B": b"1", b"_1ST": b"2", b"_": b"3"}
     with pytest.raises(ValueError, match="both be A_B"):

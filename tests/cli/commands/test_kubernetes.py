@@ -1,4 +1,4 @@
-"""``kvnode kubernetes scale-down``: what stops an upgrade, and what does not."""
+"""``kvnode kubernetes scale-down``: when it blocks a Helm upgrade and when it does nothing."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ async def server(tmp_path: Path) -> AsyncIterator[api_server.ApiServer]:
 
 
 async def scaled_down(server: api_server.ApiServer, to: int) -> tuple[int, str]:
-    """Run the command beside a cluster that does not answer."""
+    """Run the command against an unreachable cluster."""
     folder = server.account("job", ("get", "statefulsets", "kv"))
-    with socket.socket() as closed:  # bound, and nobody listens
+    with socket.socket() as closed:  # bound but not listening
         closed.bind(("127.0.0.1", 0))
         words = [
             "kubernetes", "scale-down", "--statefulset=kv", f"--to={to}", "--timeout=0.2",
@@ -37,13 +37,15 @@ async def scaled_down(server: api_server.ApiServer, to: int) -> tuple[int, str]:
     return done.exit_code, done.output
 
 
-async def test_without_a_cluster_there_is_nothing_to_do(server: api_server.ApiServer) -> None:
+async def test_missing_statefulset_is_a_no_op(server: api_server.ApiServer) -> None:
     """Argo CD runs the hook before the first install, too."""
     assert await scaled_down(server, 3) == (0, "nothing to do: there is no StatefulSet kv yet\n")
 
 
-async def test_only_a_smaller_statefulset_needs_an_answer(server: api_server.ApiServer) -> None:
-    """A cluster that was stopped must be able to start again; one that shrinks unasked loses its majority."""
+async def test_only_a_shrinking_statefulset_requires_the_cluster(
+    server: api_server.ApiServer,
+) -> None:
+    """A stopped cluster must be able to start again, but one that shrinks unprepared loses its quorum."""
     server.statefulset("kv", 0)
     assert await scaled_down(server, 3) == (0, "nothing to do: kv has 0 pods\n")
     server.statefulset("kv", 5)

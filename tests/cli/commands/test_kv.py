@@ -16,7 +16,7 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def run(cluster_of_one: str) -> Run:
-    """Run a command against the shared node, with the address as Consul's tools give it."""
+    """Run a command against the shared node, with its address in Consul's environment variable."""
     address = cluster_of_one.removeprefix("http://")
 
     def run(*words: str, stdin: bytes = b"") -> Result:
@@ -31,7 +31,7 @@ def run(cluster_of_one: str) -> Run:
 
 
 def test_a_value_comes_back_byte_for_byte(run: Run, tmp_path: Path) -> None:
-    """Pipes carry any bytes, so nothing is added to them."""
+    """No newline is added to output that goes to a pipe."""
     data = bytes(range(256)) + b"\n\n"
     file = tmp_path / "value"
     file.write_bytes(data)
@@ -41,7 +41,7 @@ def test_a_value_comes_back_byte_for_byte(run: Run, tmp_path: Path) -> None:
     assert run("kv", "get", "--raw", "bytes/stdin").stdout_bytes == data
 
 
-def test_data_goes_to_stdout_and_talk_to_stderr(run: Run) -> None:
+def test_messages_go_to_stderr(run: Run) -> None:
     stored = run("kv", "put", "talk", "x")
     assert (stored.stdout, stored.stderr) == ("", "stored talk\n")
 
@@ -54,7 +54,7 @@ def test_a_missing_key_is_exit_code_1(run: Run) -> None:
     assert "--recurse" in run("kv", "get", "nowhere/").stderr
 
 
-def test_cas_that_does_not_fit_is_exit_code_1(run: Run) -> None:
+def test_failed_cas_exits_with_1(run: Run) -> None:
     assert run("kv", "put", "--cas", "0", "cas", "a").exit_code == 0
     assert run("kv", "put", "--cas", "0", "cas", "b").exit_code == 1
     assert run("kv", "delete", "--cas", "1", "cas").exit_code == 1
@@ -63,7 +63,7 @@ def test_cas_that_does_not_fit_is_exit_code_1(run: Run) -> None:
     assert run("kv", "get", "cas").stdout == "b"
 
 
-def test_json_says_everything_also_of_bytes_that_are_no_text(run: Run) -> None:
+def test_json_output_includes_binary_values_as_base64(run: Run) -> None:
     run("kv", "put", "json/a", "text", "--flags", "42")
     run("kv", "put", "json/b", "-", stdin=b"\xff")
     first, second = json.loads(run("kv", "list", "json/", "--output", "json").stdout)
@@ -71,14 +71,14 @@ def test_json_says_everything_also_of_bytes_that_are_no_text(run: Run) -> None:
     assert (second["value"], second["value_base64"], second["session"]) == (None, "/w==", None)
 
 
-def test_deleting_a_folders_name_says_that_the_keys_in_it_stay(run: Run) -> None:
+def test_deleting_a_folder_key_hints_at_recurse(run: Run) -> None:
     run("kv", "put", "folder/a", "1")
-    assert "keys below it stay" in run("kv", "delete", "folder/").stderr
+    assert "only with --recurse" in run("kv", "delete", "folder/").stderr
     assert run("kv", "get", "folder/a").stdout == "1"
     assert run("kv", "delete", "--recurse", "folder/").stderr == "deleted folder/\n"
 
 
-def test_keys_are_listed_and_cut(run: Run) -> None:
+def test_keys_are_listed_and_grouped_by_separator(run: Run) -> None:
     for key in ("list/a", "list/b/1", "list/b/2"):
         run("kv", "put", key, "")
     assert run("kv", "list", "list/").stdout.split() == ["list/a", "list/b/1", "list/b/2"]
@@ -111,16 +111,16 @@ def test_detailed_shows_the_indexes(run: Run) -> None:
         ("kv", "get", "k", "--http-addr", "ftp://x"),
     ],
 )
-def test_wrong_requests_are_exit_code_2(run: Run, words: tuple[str, ...]) -> None:
+def test_invalid_requests_exit_with_2(run: Run, words: tuple[str, ...]) -> None:
     result = run(*words)
     assert result.exit_code == 2
     assert result.stderr.startswith("kvnode: ")
 
 
-def test_names_of_files_as_people_have_them(
+def test_file_names_may_contain_spaces_and_a_tilde(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A shell leaves the ~ of @~/file alone."""
+    """A shell does not expand the ~ in @~/file."""
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "my value.txt").write_bytes(b"v")
     for name in (tmp_path / "my value.txt", "~/my value.txt"):
@@ -133,18 +133,20 @@ def test_names_of_files_as_people_have_them(
 
 
 @pytest.mark.parametrize("separator", [",", " ", " , ", "\n"])
-def test_several_addresses(cluster_of_one: str, refusing: str, separator: str) -> None:
+def test_address_list_accepts_any_separator(
+    cluster_of_one: str, refusing: str, separator: str
+) -> None:
     words = ["kv", "list", "none/", "--http-addr", f"{refusing}{separator}{cluster_of_one}"]
     assert CliRunner().invoke(app, words).exit_code == 0
 
 
-def test_a_value_above_the_limit_is_refused_with_the_servers_words(run: Run) -> None:
+def test_oversized_value_shows_the_servers_error(run: Run) -> None:
     result = run("kv", "put", "big", "-", stdin=bytes(512 * 1024 + 1))
     assert result.exit_code == 2
     assert "too large" in result.stderr
 
 
-def test_nobody_there_is_exit_code_1_at_once(refusing: str) -> None:
+def test_refused_connection_exits_with_1_without_retrying(refusing: str) -> None:
     result = CliRunner().invoke(app, ["kv", "get", "k", "--http-addr", refusing])
     assert result.exit_code == 1
     assert "Connection refused" in result.stderr
@@ -165,7 +167,7 @@ def test_the_last_voter_cannot_be_removed(run: Run) -> None:
     assert run("kv", "put", "still", "there").exit_code == 0
 
 
-def test_an_unknown_member_is_named_with_those_there_are(run: Run) -> None:
+def test_unknown_member_error_lists_the_members(run: Run) -> None:
     result = run("operator", "raft", "remove-peer", "--name", "kvnode-9")
     assert result.exit_code == 1
     assert "kvnode-9" in result.stderr

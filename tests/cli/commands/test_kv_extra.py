@@ -1,4 +1,4 @@
-"""``kvnode kv`` beyond Consul's: times to live, counters, copies, pages."""
+"""The ``kvnode kv`` features that Consul lacks: TTLs, counters, copies and pagination."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ import pytest
 from tests.cli.conftest import Run
 
 
-def test_a_counter(run: Run) -> None:
+def test_add_updates_a_counter(run: Run) -> None:
     assert run("kv", "put", "beyond/n", "--add", "5").stdout == "5\n"
     assert run("kv", "put", "beyond/n", "--add=-7").stdout == "-2\n"
-    told = run("kv", "put", "beyond/n", "--add", "1", "-o", "json")
-    assert json.loads(told.stdout) == {"success": True, "value": -1}
+    result = run("kv", "put", "beyond/n", "--add", "1", "-o", "json")
+    assert json.loads(result.stdout) == {"success": True, "value": -1}
     assert run("kv", "put", "beyond/n", "--add", "1", "--cas", "0").exit_code == 1
     assert run("kv", "put", "beyond/n", "value", "--add", "1").exit_code == 2
     run("kv", "put", "beyond/word", "five")
-    refused = run("kv", "put", "beyond/word", "--add", "1")
-    assert refused.exit_code != 0
-    assert "not a decimal number" in refused.stderr
+    rejected = run("kv", "put", "beyond/word", "--add", "1")
+    assert rejected.exit_code != 0
+    assert "not a decimal number" in rejected.stderr
 
 
 @pytest.mark.slow
-def test_a_time_to_live(run: Run) -> None:
+def test_key_expires_after_its_ttl(run: Run) -> None:
     assert run("kv", "put", "beyond/ttl", "x", "--ttl", "2").exit_code == 0
     assert run("kv", "get", "beyond/ttl").stdout == "x"
     assert json.loads(run("kv", "get", "-o", "json", "beyond/ttl").stdout)["ttl"] == "2s"
@@ -39,9 +39,9 @@ def test_copies_and_moves(run: Run) -> None:
     for name in ("1", "2"):
         run("kv", "put", f"beyond/a/{name}", name)
     assert run("kv", "cp", "--recurse", "beyond/a/", "beyond/b/").stderr == "copied 2 keys\n"
-    refused = run("kv", "mv", "--recurse", "beyond/a/", "beyond/b/")
-    assert refused.exit_code != 0
-    assert "exists" in refused.stderr
+    rejected = run("kv", "mv", "--recurse", "beyond/a/", "beyond/b/")
+    assert rejected.exit_code != 0
+    assert "exists" in rejected.stderr
     moved = run("kv", "mv", "--recurse", "--overwrite", "beyond/a/", "beyond/b/", "-o", "json")
     assert json.loads(moved.stdout) == {"success": True, "keys": 2}
     assert run("kv", "mv", "beyond/b/1", "beyond/c").exit_code == 0
@@ -57,7 +57,7 @@ def test_pages_and_counts(run: Run) -> None:
     page = run("kv", "list", "pages/", "--limit", "2")
     assert (page.stdout, page.stderr) == (
         "pages/1\npages/2\n",
-        "there is more: --after pages/2\n",
+        "more keys follow: --after pages/2\n",
     )
     rest = run("kv", "list", "pages/", "--after", "pages/2", "-o", "json")
     assert [pair["key"] for pair in json.loads(rest.stdout)] == ["pages/a/x", "pages/a/y"]

@@ -33,7 +33,7 @@ def test_a_file_is_replaced_and_keeps_its_mode(run: Run, tmp_path: Path) -> None
     assert {path.name for path in tmp_path.iterdir()} == {"a.j2", "a.conf", "link", "ran"}
 
 
-def test_a_template_that_never_worked_is_not_watched(
+def test_watch_exits_if_the_template_is_invalid_from_the_start(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvnode.cli.commands.render.end_by_signal", lambda: None)
@@ -44,9 +44,9 @@ def test_a_template_that_never_worked_is_not_watched(
 
 
 def test_a_pipe_is_not_replaced(tmp_path: Path) -> None:
-    """Nor is /dev/null, which root could replace."""
+    """The same check protects /dev/null, which root could replace."""
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(ValueError, match="pipe is no file"):
+    with pytest.raises(ValueError, match="pipe is not a regular file"):
         replace(tmp_path / "pipe", b"x")
 
 
@@ -55,13 +55,13 @@ def test_a_pipe_is_not_replaced(tmp_path: Path) -> None:
     [
         ("{{ nothing }}", "'nothing' is undefined"),
         ("{{ env.NOTHING_LIKE_IT }}", "no attribute 'NOTHING_LIKE_IT'"),
-        ("{{ key('tpl/missing') }}", "there is no key tpl/missing"),
+        ("{{ key('tpl/missing') }}", "no such key: tpl/missing"),
         ("\n{% for %}", "line 2: "),
         ("{{ 1 // (key('tpl/missing', '0') | int) }}", "ZeroDivisionError"),
         ("{{ key('tpl/missing', '0') + 1 }}", "TypeError"),
     ],
 )
-def test_what_is_not_there_leaves_the_file_as_it_is(
+def test_template_error_leaves_the_file_unchanged(
     run: Run, tmp_path: Path, template: str, why: str
 ) -> None:
     (tmp_path / "a.j2").write_text(template)

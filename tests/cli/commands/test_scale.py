@@ -1,4 +1,4 @@
-"""``kvnode operator scale``: who is removed, in which order, and when it gives up."""
+"""``kvnode operator scale``: which members are removed, in which order, and when it gives up."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def peer(name: str, *, voter: bool = True) -> RaftPeer:
 
 
 class Client:
-    """A cluster that removes whom it is told to; ``refusals`` come first."""
+    """A fake client whose first ``refusals`` removals fail."""
 
     def __init__(self, *peers: RaftPeer, refusals: int = 0) -> None:
         self.peers = list(peers)
@@ -37,7 +37,7 @@ class Client:
     async def remove_peer(self, *, node_id: str, readmit_s: float) -> None:
         if self.refusals:
             self.refusals -= 1
-            raise NotNow("the voters that would be left do not answer")
+            raise NotNow("the voters that would be left are unreachable")
         self.removed.append((node_id, readmit_s))
         self.peers = [p for p in self.peers if p.node_id != node_id]
 
@@ -52,7 +52,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scale, "_PAUSE_S", 0.01)
 
 
-async def test_from_the_top_one_at_a_time_and_nobody_else() -> None:
+async def test_only_surplus_members_are_removed_highest_first() -> None:
     readers = [peer(f"kv-read-{n}", voter=False) for n in range(5)]
     client = Client(*[peer(f"kv-{n}") for n in (0, 1, 2, 9, 10)], *readers)
     assert await scaled(client, 2) == ["kv-10", "kv-9", "kv-2"]
@@ -60,22 +60,22 @@ async def test_from_the_top_one_at_a_time_and_nobody_else() -> None:
     assert await scaled(client, 2) == []
 
 
-async def test_a_refusal_is_tried_again_until_the_time_is_over() -> None:
+async def test_failed_removal_is_retried_until_the_timeout() -> None:
     client = Client(peer("kv-0"), peer("kv-1"), refusals=3)
     assert await scaled(client, 1) == ["kv-1"]
     client = Client(peer("kv-0"), peer("kv-1"), refusals=10**6)
-    with pytest.raises(NotNow, match="do not answer"):
+    with pytest.raises(NotNow, match="are unreachable"):
         await scaled(client, 1, timeout_s=0.05)
     assert len(client.peers) == 2
 
 
-async def test_a_name_that_is_not_certain_must_be_given() -> None:
+async def test_ambiguous_statefulset_name_must_be_given() -> None:
     client = Client(peer("kv-0"), peer("other-1"))
     with pytest.raises(BadRequest, match="--statefulset"):
         await scaled(client, 1)
     assert await scaled(client, 1, name="other") == ["other-1"]
 
 
-async def test_somebody_must_be_left() -> None:
+async def test_removing_all_voters_is_rejected() -> None:
     with pytest.raises(BadRequest, match="no voter would be left"):
         await scaled(Client(peer("kv-3"), peer("kv-4")), 3)

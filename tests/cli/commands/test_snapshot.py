@@ -1,4 +1,4 @@
-"""``kvnode snapshot`` against a running node: files, exit codes, and what a script reads."""
+"""``kvnode snapshot`` against a running node: files, exit codes and output."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "backups" / "backup.snap"
 
 
-def test_saved_changed_restored(run: Run, file: Path) -> None:
+def test_restore_undoes_changes_after_the_save(run: Run, file: Path) -> None:
     run("kv", "put", "snapshot/a", "before")
     saved = run("snapshot", "save", str(file))
     assert saved.exit_code == 0, saved.stderr
@@ -41,7 +41,7 @@ def test_saved_changed_restored(run: Run, file: Path) -> None:
     assert run("kv", "get", "snapshot/b").exit_code == 1
 
 
-def test_what_is_inspected_is_for_people_and_for_scripts(run: Run, file: Path) -> None:
+def test_inspect_prints_a_table_or_json(run: Run, file: Path) -> None:
     file.write_bytes(archive())
     shown = run("snapshot", "inspect", str(file))
     assert shown.exit_code == 0
@@ -60,45 +60,46 @@ def test_what_is_inspected_is_for_people_and_for_scripts(run: Run, file: Path) -
     assert sum(row["count"] for row in document["records"]) == len(CONSUL)
 
 
-def test_what_a_program_made_of_an_archive_is_named(file: Path) -> None:
+def test_decompressed_or_reencoded_archive_gets_a_hint(file: Path) -> None:
     for content, cause in (
-        (gzip.decompress(archive()), "it was unpacked"),
+        (gzip.decompress(archive()), "it was decompressed"),
         (archive().decode("cp437").encode("utf-16"), "it was saved as text"),
     ):
         file.write_bytes(content)
         for command in ("inspect", "restore"):
-            refused = CliRunner().invoke(app, ["snapshot", command, str(file)])
-            assert refused.exit_code == 1
-            assert cause in refused.stderr
+            failure = CliRunner().invoke(app, ["snapshot", command, str(file)])
+            assert failure.exit_code == 1
+            assert cause in failure.stderr
 
 
-def test_json_of_save_and_restore(run: Run, file: Path) -> None:
+def test_save_and_restore_print_json(run: Run, file: Path) -> None:
+    run("kv", "put", "snapshot/json", "x")
     saved = json.loads(run("snapshot", "save", "-o", "json", str(file)).stdout)
-    assert saved["keys"] >= 0
+    assert saved["keys"] == 1
     file.write_bytes(archive())
     restored = json.loads(run("snapshot", "restore", "-o", "json", str(file)).stdout)
     assert (restored["keys"], restored["sessions"]) == (4, 1)
     assert restored["index"] > saved["index"]
 
 
-def test_what_is_skipped_is_said(run: Run, file: Path) -> None:
+def test_restore_names_ignored_internal_records(run: Run, file: Path) -> None:
     file.write_bytes(archive())
     restored = run("snapshot", "restore", str(file))
     assert "internal records are not needed: Autopilot, ChunkingState" in restored.stderr
 
 
 @pytest.mark.slow
-def test_an_archive_that_is_packed_very_small_passes_the_trial(file: Path) -> None:
-    """A node unpacks only 16 times as much as it lets anybody send."""
+def test_highly_compressed_archive_passes_the_trial_restore(file: Path) -> None:
+    """A node unpacks at most 16 times its upload limit."""
     file.write_bytes(archive(state([key(b"%d" % number, b"x" * 500_000) for number in range(40)])))
     done = CliRunner().invoke(app, ["snapshot", "verify", "--restore", str(file)])
     assert done.exit_code == 0, done.stderr
-    assert "40 keys are the same" in done.stderr
+    assert "all 40 keys match" in done.stderr
 
 
 @pytest.mark.slow
-def test_nobody_else_can_read_what_is_on_trial(tmp_path: Path) -> None:
-    """Any user of a machine reaches its loopback addresses."""
+def test_trial_cluster_denies_access_without_its_token(tmp_path: Path) -> None:
+    """Every user of a machine can connect to its loopback addresses."""
     with throw_away_cluster(tmp_path) as (url, secret):
         SyncKvnodeClient([url], token=secret).put("a", "1")
         with pytest.raises(PermissionDenied):
@@ -114,24 +115,24 @@ def test_a_bad_archive_is_exit_code_1_and_is_not_sent(run: Run, file: Path, comm
         (archive(state([key(b"a"), key(b"a")])), "twice"),
     ):
         file.write_bytes(data)
-        refused = run("snapshot", command, str(file))
-        assert refused.exit_code == 1
-        assert reason in refused.stderr
-        assert refused.stdout == ""
+        failure = run("snapshot", command, str(file))
+        assert failure.exit_code == 1
+        assert reason in failure.stderr
+        assert failure.stdout == ""
     assert run("kv", "get", "snapshot/kept").stdout == "x"
 
 
-def test_files_that_cannot_be_used_are_named(run: Run, file: Path) -> None:
+def test_unusable_files_are_reported(run: Run, file: Path) -> None:
     for words in (("inspect", str(file)), ("restore", str(file))):
-        refused = run("snapshot", *words)
-        assert refused.exit_code == 1
-        assert f"cannot read {file}" in refused.stderr
-    refused = run("snapshot", "save", str(file.parent / "missing" / "x.snap"))
-    assert refused.exit_code == 1
-    assert "cannot write" in refused.stderr
+        failure = run("snapshot", *words)
+        assert failure.exit_code == 1
+        assert f"cannot read {file}" in failure.stderr
+    failure = run("snapshot", "save", str(file.parent / "missing" / "x.snap"))
+    assert failure.exit_code == 1
+    assert "cannot write" in failure.stderr
 
 
-def test_a_save_that_fails_leaves_the_old_file_alone(run: Run, file: Path, refusing: str) -> None:
+def test_failed_save_keeps_the_old_file(run: Run, file: Path, refusing: str) -> None:
     file.write_bytes(b"the old one")
     failed = run("snapshot", "save", "--http-addr", f"http://{refusing}", str(file))
     assert failed.exit_code == 1

@@ -1,4 +1,4 @@
-"""``kvnode tls``, and what clients need to speak with a node that uses what it made."""
+"""``kvnode tls``, and the TLS options of the client commands."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import stat
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
@@ -28,7 +29,7 @@ def run(*words: str, code: int = 0, **env: str) -> str:
     return result.output
 
 
-def test_authority_and_certificate_serve_a_node(tmp_path: Path) -> None:
+def test_created_ca_and_certificate_are_valid_for_a_node(tmp_path: Path) -> None:
     where = str(tmp_path / "tls")
     made = run(
         "tls", "ca", "create", "--dir", where, "--name", "mine", "--days", "20", "-o", "json"
@@ -41,28 +42,35 @@ def test_authority_and_certificate_serve_a_node(tmp_path: Path) -> None:
         TlsFiles(cert=where + "/tls.crt", key=where + "/tls.key", ca=where + "/ca.crt")
     ).leaf
     assert leaf.names == ("*.kv.svc", "10.0.0.1", "localhost", "127.0.0.1")
-    assert leaf.not_after == leaf.ca_not_after, "not beyond the authority"
+    assert leaf.not_after == leaf.ca_not_after, "it does not outlive the CA"
 
 
-def test_a_client_gets_no_name_of_a_host(tmp_path: Path) -> None:
+def test_client_certificate_has_no_host_names_and_no_server_usage(tmp_path: Path) -> None:
+    """Otherwise its holder could impersonate a node."""
     where = str(tmp_path)
     run("tls", "ca", "create", "--dir", where)
     run("tls", "cert", "create", "--dir", where, "--client", "--name", "alice")
     context = ssl.create_default_context(cafile=where + "/ca.crt")
     context.load_cert_chain(where + "/alice.crt", where + "/alice.key")
+    certificate = x509.load_pem_x509_certificate((tmp_path / "alice.crt").read_bytes())
+    assert certificate.subject.rfc4514_string() == "CN=alice"
+    with pytest.raises(x509.ExtensionNotFound):
+        certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    assert list(usages) == [x509.ExtendedKeyUsageOID.CLIENT_AUTH]
 
 
-def test_nothing_is_replaced_unasked(tmp_path: Path) -> None:
+def test_existing_files_are_overwritten_only_with_force(tmp_path: Path) -> None:
     where = str(tmp_path)
     run("tls", "ca", "create", "--dir", where)
     before = (tmp_path / "ca.key").read_bytes()
-    assert "exist already" in run("tls", "ca", "create", "--dir", where, code=1)
+    assert "already exist" in run("tls", "ca", "create", "--dir", where, code=1)
     assert (tmp_path / "ca.key").read_bytes() == before
     run("tls", "ca", "create", "--dir", where, "--force")
     assert (tmp_path / "ca.key").read_bytes() != before
 
 
-def test_what_is_missing_or_wrong_is_said(tmp_path: Path) -> None:
+def test_missing_ca_and_invalid_arguments_are_reported(tmp_path: Path) -> None:
     where = str(tmp_path)
     assert "kvnode tls ca create" in run("tls", "cert", "create", "--dir", where, code=1)
     run("tls", "ca", "create", "--dir", where)
@@ -73,21 +81,21 @@ def test_what_is_missing_or_wrong_is_said(tmp_path: Path) -> None:
     run("tls", "ca", "create", "--dir", where + "/file/x", code=1)
 
 
-def test_a_secret_is_good_and_alone_on_stdout() -> None:
+def test_secret_prints_one_valid_secret() -> None:
     assert len(parse_secrets(run("tls", "secret"), "x").accepted) == 1
     made = json.loads(run("tls", "secret", "--output", "json"))["secret"]
     assert len(parse_secrets(made, "x").accepted) == 1
 
 
 @pytest.mark.parametrize("words", [("kv", "get"), ("members",), ("operator", "raft", "list-peers")])
-def test_every_command_that_asks_has_the_options(words: tuple[str, ...]) -> None:
+def test_client_commands_have_the_tls_options(words: tuple[str, ...]) -> None:
     text = run(*words, "--help")
     for option in ("--ca-file", "--client-cert", "--client-key", "--tls-server-name"):
         assert option in text
     assert "--ca-file" not in run("tls", "secret", "--help")
 
 
-def test_consuls_switch_makes_addresses_https(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_http_ssl_variable_forces_https(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("KVNODE_HTTP_SSL", "CONSUL_HTTP_SSL"):
         monkeypatch.delenv(name, raising=False)
     given = "a:1, http://b:2,https://c:3"
@@ -99,7 +107,7 @@ def test_consuls_switch_makes_addresses_https(monkeypatch: pytest.MonkeyPatch) -
     assert base_addresses(given) == ["a:1", "http://b:2", "https://c:3"]
 
 
-def test_a_file_that_cannot_be_used_is_a_wrong_command(tmp_path: Path) -> None:
+def test_missing_ca_file_exits_with_2(tmp_path: Path) -> None:
     text = run(
         "kv", "get", "k", "--http-addr", "https://127.0.0.1:1", "--ca-file", "nowhere.crt", code=2
     )
@@ -107,7 +115,7 @@ def test_a_file_that_cannot_be_used_is_a_wrong_command(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("part", ["ca", "cert", "key"])
-def test_a_file_in_another_form_is_named_with_it(part: str, tmp_path: Path) -> None:
+def test_utf16_pem_file_is_named_in_the_error(part: str, tmp_path: Path) -> None:
     made = make_certificate(ca(), "n", ("h",))
     files = {"ca": ca().cert, "cert": made.cert, "key": made.key}
     files[part] = files[part].decode().encode("utf-16")
@@ -118,8 +126,8 @@ def test_a_file_in_another_form_is_named_with_it(part: str, tmp_path: Path) -> N
         ClientTls(**paths).context()  # type: ignore[arg-type]
 
 
-def test_a_folder_below_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A shell leaves the ~ of --dir=~/tls alone; a folder called ~ is made for nobody."""
+def test_tilde_in_dir_is_expanded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A shell does not expand the ~ in --dir=~/tls."""
     monkeypatch.chdir(tmp_path)
     run("tls", "ca", "create", "--dir=~/made", HOME=str(tmp_path / "home"))
     assert (tmp_path / "home" / "made" / "ca.crt").exists()

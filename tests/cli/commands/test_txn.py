@@ -9,7 +9,7 @@ import pytest
 from tests.cli.conftest import Run
 
 
-def test_all_or_nothing(run: Run) -> None:
+def test_transaction_is_atomic(run: Run) -> None:
     lines = """
         # a comment
         check-missing txn/a
@@ -28,24 +28,22 @@ def test_all_or_nothing(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
-        ("put txn/a my secret", "line 1 is not put KEY VALUE"),
-        ("\nset secret", "line 2 begins with none of put, cas"),
-        ("cas txn/a secret 1", "line 1: INDEX is a number"),
-        ("put txn/a 'secret", "line 1: a quote has no end"),
+        ("put txn/a my secret", "line 1: expected put KEY VALUE"),
+        ("\nset secret", "line 2: unknown operation; expected one of put, cas"),
+        ("cas txn/a secret 1", "line 1: INDEX must be a number"),
+        ("put txn/a 'secret", "line 1: unterminated quote"),
     ],
 )
-def test_a_line_that_is_no_operation_is_named_and_not_repeated(
-    run: Run, text: str, told: str
-) -> None:
-    refused = run("kv", "txn", stdin=text)
-    assert refused.exit_code == 2
-    assert told in refused.stderr
-    assert "secret" not in refused.stderr
+def test_invalid_line_is_reported_without_quoting_it(run: Run, text: str, message: str) -> None:
+    rejected = run("kv", "txn", stdin=text)
+    assert rejected.exit_code == 2
+    assert message in rejected.stderr
+    assert "secret" not in rejected.stderr
 
 
-def test_a_tree(run: Run) -> None:
+def test_recurse_prints_a_tree(run: Run) -> None:
     for key, value in (("tree/a", "1"), ("tree/b/c", "2\n3"), ("tree/b/d/e", ""), ("tree/b", "x")):
         assert run("kv", "put", key, value).exit_code == 0
     assert run("kv", "get", "--recurse", "tree/").stdout.splitlines() == [

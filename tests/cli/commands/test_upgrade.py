@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from kvnode import __version__
 from kvnode.cli.app import app
-from kvnode.cli.commands.upgrade import _sentence
+from kvnode.cli.commands.upgrade import _summary
 from kvnode.feature_levels import LEVEL
 
 
@@ -22,12 +22,12 @@ def run(address: str, *words: str) -> Any:
     return result
 
 
-def test_a_new_cluster_waits_for_nothing(cluster_of_one: str) -> None:
+def test_new_cluster_has_no_pending_upgrade(cluster_of_one: str) -> None:
     found = run(cluster_of_one, "operator", "upgrade", "status")
     assert found.stdout.splitlines()[1].split() == [
         "solo", __version__, str(LEVEL), "alive", "leader",
     ]  # fmt: skip
-    assert f"feature level is {LEVEL}: nothing is waited for" in found.stderr
+    assert f"feature level is {LEVEL}; no upgrade is pending" in found.stderr
     found = run(cluster_of_one, "operator", "upgrade", "status", "-o", "json")
     assert json.loads(found.stdout)["level"] == LEVEL
     assert str(LEVEL) in run(cluster_of_one, "operator", "upgrade", "finalize").stderr
@@ -44,30 +44,30 @@ def test_members_show_the_version_of_kvnode(cluster_of_one: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("found", "said"),
+    ("found", "expected"),
     [
-        ((1, 1, "", None), "nothing is waited for"),
+        ((1, 1, "", None), "no upgrade is pending"),
         ((0, 1, "n2 runs kvnode 0.1.0", None), "waiting for: n2 runs kvnode 0.1.0"),
-        ((0, 1, "the time in which to go back", 75), "in 1 min 15 s. Until then every member can"),
+        ((0, 1, "the rollback window", 75), "in 1 min 15 s. Until then every member can"),
     ],
 )
-def test_what_is_waited_for_in_a_sentence(found: tuple[Any, ...], said: str) -> None:
+def test_summary_describes_the_upgrade_state(found: tuple[Any, ...], expected: str) -> None:
     names = ("level", "next_level", "waiting_for", "remaining_s")
-    assert said in _sentence(dict(zip(names, found, strict=True)))
+    assert expected in _summary(dict(zip(names, found, strict=True)))
 
 
-class _Answer(BaseHTTPRequestHandler):
-    """What a node answers that cannot do as it is asked."""
+class _FailingNode(BaseHTTPRequestHandler):
+    """Responds like an old node to GET, and like a cluster with an old member to POST."""
 
     def do_GET(self) -> None:
-        self._say(
+        self._respond(
             404, "Invalid URL path: if attempting to use the HTTP API, ensure the path starts"
         )
 
     def do_POST(self) -> None:
-        self._say(409, "n2 runs kvnode 0.1.0")
+        self._respond(409, "n2 runs kvnode 0.1.0")
 
-    def _say(self, status: int, text: str) -> None:
+    def _respond(self, status: int, text: str) -> None:
         self.send_response(status)
         self.send_header("X-Kvnode-Node", "n0")
         self.send_header("Content-Length", str(len(text)))
@@ -79,13 +79,13 @@ class _Answer(BaseHTTPRequestHandler):
 
 
 @pytest.mark.parametrize(
-    ("word", "said"), [("status", "too old to know of upgrades"), ("finalize", "n2 runs kvnode")]
+    ("word", "expected"), [("status", "too old to report upgrades"), ("finalize", "n2 runs kvnode")]
 )
-def test_a_refusal_is_an_answer(word: str, said: str) -> None:
-    with HTTPServer(("127.0.0.1", 0), _Answer) as server:
+def test_server_error_is_printed_and_exits_with_1(word: str, expected: str) -> None:
+    with HTTPServer(("127.0.0.1", 0), _FailingNode) as server:
         Thread(target=server.serve_forever, daemon=True).start()
         address = f"127.0.0.1:{server.server_port}"
         found = CliRunner().invoke(app, ["operator", "upgrade", word, "--http-addr", address])
         server.shutdown()
     assert found.exit_code == 1
-    assert said in found.stderr
+    assert expected in found.stderr

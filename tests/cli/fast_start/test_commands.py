@@ -1,4 +1,4 @@
-"""The quick way of ``kvnode kv`` does and prints what the whole command does, also when things go wrong."""
+"""The fast-start commands behave and print exactly like the typer commands, including on errors."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from kvnode.cli.app import app
 from kvnode.cli.connection import _OPTIONS
 from kvnode.cli.fast_start import commands
 
-Quick = Callable[[str, str], tuple[int | None, bytes, bytes]]
+FastStart = Callable[[str, str], tuple[int | None, bytes, bytes]]
 
-STORY = """
+COMMANDS = """
 put same/a hello
 get same/a
 get --stale --raw same/a
@@ -48,7 +48,9 @@ get same/a
 
 
 @pytest.fixture
-def by_quick(capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> Quick:
+def by_fast_start(
+    capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+) -> FastStart:
     def run(address: str, words: str) -> tuple[int | None, bytes, bytes]:
         monkeypatch.setenv("KVNODE_HTTP_ADDR", address)
         code = commands.run(["kv", *words.split()])
@@ -62,14 +64,16 @@ def by_typer(address: str, words: str) -> tuple[int, bytes, bytes]:
     return done.exit_code, done.stdout_bytes, done.stderr_bytes
 
 
-def without_indexes(told: tuple[int | None, bytes, bytes]) -> tuple[int | None, bytes, bytes]:
-    """The second telling of the story has later ones."""
-    return told[0], re.sub(rb'(_index": )\d+', rb"\1N", told[1]), told[2]
+def without_indexes(output: tuple[int | None, bytes, bytes]) -> tuple[int | None, bytes, bytes]:
+    """Mask the indexes, which are higher the second time that the commands run."""
+    return output[0], re.sub(rb'(_index": )\d+', rb"\1N", output[1]), output[2]
 
 
-def test_both_ways_are_the_same(cluster_of_one: str, by_quick: Quick) -> None:
-    told = [without_indexes(by_quick(cluster_of_one, words)) for words in STORY]
-    assert told == [without_indexes(by_typer(cluster_of_one, words)) for words in STORY]
+def test_fast_start_and_typer_give_the_same_results(
+    cluster_of_one: str, by_fast_start: FastStart
+) -> None:
+    output = [without_indexes(by_fast_start(cluster_of_one, words)) for words in COMMANDS]
+    assert output == [without_indexes(by_typer(cluster_of_one, words)) for words in COMMANDS]
 
 
 @pytest.mark.parametrize(
@@ -78,21 +82,23 @@ def test_both_ways_are_the_same(cluster_of_one: str, by_quick: Quick) -> None:
      "put a", "put a --cas=0", "put a b --add 1", "put a b --ttl", "put a b --ttl 0.5", "put a @none",
      "put a -x", "delete --recurse --cas 1 a", "cp a b", "list a --limit 3", "get a --http-addr https://h:1,http://h:1"],
 )  # fmt: skip
-def test_everything_else_is_left_to_typer(refusing: str, by_quick: Quick, words: str) -> None:
-    assert by_quick(refusing, words) == (None, b"", b"")
-
-
-def test_every_variable_means_the_same(
-    refusing: str, by_quick: Quick, monkeypatch: pytest.MonkeyPatch
+def test_everything_else_is_left_to_typer(
+    refusing: str, by_fast_start: FastStart, words: str
 ) -> None:
-    """A new one must be known to the quick way, too, unless it is for TLS alone."""
+    assert by_fast_start(refusing, words) == (None, b"", b"")
+
+
+def test_fast_start_knows_every_connection_variable(
+    refusing: str, by_fast_start: FastStart, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A new environment variable must be added to the fast start too, unless it only affects TLS."""
     declared = {name for hint, _ in _OPTIONS.values() for name in hint.__metadata__[0].envvar or ()}
     of_tls = {name for name in declared if re.search("CERT|CLIENT_KEY|TLS", name)}
     assert {name.partition("_")[2] for name in declared - of_tls} == {
         "HTTP_ADDR", "HTTP_TOKEN", "HTTP_TOKEN_FILE", "AUTH_METHOD", "AUTH_TOKEN_FILE",
     }  # fmt: skip
     monkeypatch.setenv("KVNODE_AUTH_METHOD", "pods")
-    assert by_quick(refusing, "get a")[0] is None
+    assert by_fast_start(refusing, "get a")[0] is None
 
 
 def test_members_are_shown_the_same_way(
@@ -101,39 +107,41 @@ def test_members_are_shown_the_same_way(
     monkeypatch.setenv("KVNODE_HTTP_ADDR", cluster_of_one)
     for words in (["members"], ["members", "-o", "json"]):
         assert commands.run(words) == 0
-        told = capfdbinary.readouterr()
-        assert told.out == CliRunner().invoke(app, words).stdout_bytes
-        assert b"solo" in told.out
+        output = capfdbinary.readouterr()
+        assert output.out == CliRunner().invoke(app, words).stdout_bytes
+        assert b"solo" in output.out
 
 
-def test_hidden_members_are_no_empty_cluster(
+def test_members_hidden_by_acls_produce_a_warning(
     server: Server, monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
-    server.answers = [(200, b"[]")]
+    server.responses = [(200, b"[]")]
     monkeypatch.setenv("KVNODE_HTTP_ADDR", address(server))
     assert commands.run(["members"]) == 0
-    assert b"no member that this token may see" in capfdbinary.readouterr().err
+    assert b"no member is visible to this token" in capfdbinary.readouterr().err
 
 
-def test_a_file_is_stored(cluster_of_one: str, by_quick: Quick, tmp_path: Path) -> None:
+def test_a_file_is_stored(cluster_of_one: str, by_fast_start: FastStart, tmp_path: Path) -> None:
     data = bytes(range(256))
     (tmp_path / "value").write_bytes(data)
-    assert by_quick(cluster_of_one, f"put same/file @{tmp_path}/value")[0] == 0
-    assert by_quick(cluster_of_one, "get same/file") == (0, data, b"")
+    assert by_fast_start(cluster_of_one, f"put same/file @{tmp_path}/value")[0] == 0
+    assert by_fast_start(cluster_of_one, "get same/file") == (0, data, b"")
 
 
 @pytest.mark.parametrize("words", ["get a", "put a b", "delete a", "list"])
-def test_nobody_there(refusing: str, by_quick: Quick, words: str) -> None:
-    told = by_quick(refusing, words)
-    assert told == by_typer(refusing, words)
-    assert b"Connection refused" in told[2]
+def test_refused_connection_gives_the_same_error(
+    refusing: str, by_fast_start: FastStart, words: str
+) -> None:
+    output = by_fast_start(refusing, words)
+    assert output == by_typer(refusing, words)
+    assert b"Connection refused" in output[2]
 
 
 class Server(ThreadingHTTPServer):
-    """Answers as it is told, one answer after the other; None closes the connection."""
+    """Returns the scripted responses in order. None closes the connection."""
 
     daemon_threads = True
-    answers: list[tuple[int, bytes] | None]
+    responses: list[tuple[int, bytes] | None]
     seen: list[tuple[str, str | None]]
     kvnode = True
 
@@ -141,16 +149,16 @@ class Server(ThreadingHTTPServer):
 class Handler(BaseHTTPRequestHandler):
     server: Server
 
-    def answer(self) -> None:
+    def respond(self) -> None:
         self.rfile.read(int(self.headers.get("Content-Length") or 0))
         if self.path == "/v1/status/leader":
             status, body = 200, b'""'
         else:
             self.server.seen.append((self.command, self.headers["Idempotency-Key"]))
-            answer = self.server.answers.pop(0)
-            if answer is None:
+            response = self.server.responses.pop(0)
+            if response is None:
                 return
-            status, body = answer
+            status, body = response
         self.send_response(status)
         if self.server.kvnode:
             self.send_header("X-Kvnode-Node", "n1")
@@ -158,7 +166,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    do_GET = do_PUT = do_DELETE = answer
+    do_GET = do_PUT = do_DELETE = respond
 
     def log_message(self, *_: Any) -> None:
         pass
@@ -177,53 +185,61 @@ def address(server: Server) -> str:
     return f"127.0.0.1:{server.server_port}"
 
 
-def test_a_write_whose_connection_breaks_is_executed_once(server: Server, by_quick: Quick) -> None:
-    """It goes to the next address with the same key, by which a kvnode knows it again."""
-    server.answers = [None, (500, b"No cluster leader"), (200, b"true")]
+def test_a_write_whose_connection_breaks_is_executed_once(
+    server: Server, by_fast_start: FastStart
+) -> None:
+    """The retry carries the same Idempotency-Key."""
+    server.responses = [None, (500, b"No cluster leader"), (200, b"true")]
     addresses = f"{address(server)},{address(server)}"
-    assert by_quick(addresses, "put --cas 0 a b") == (0, b"", b"stored a\n")
+    assert by_fast_start(addresses, "put --cas 0 a b") == (0, b"", b"stored a\n")
     assert len(server.seen) == 3
     assert len(set(server.seen)) == 1
     assert server.seen[0][1]
 
 
-def test_a_write_to_another_server_is_not_repeated(server: Server, by_quick: Quick) -> None:
-    server.answers, server.kvnode = [None], False
-    code, _, told = by_quick(address(server), "put a b")
-    assert (code, len(server.seen)) == (1, 1)
-    assert b"it may have taken effect all the same" in told
-
-
-def test_names_of_an_objects_members_are_no_keys(server: Server, by_quick: Quick) -> None:
-    """Such as the answer of a proxy that wants one to log in."""
-    server.answers = [(200, b'{"error": "log in"}')] * 2
-    assert by_quick(address(server), "list") == (None, b"", b"")
-    assert b"not a list of keys" in by_typer(address(server), "list")[2]
-
-
-def test_who_waits_for_a_leader_is_told(
-    server: Server, by_quick: Quick, monkeypatch: pytest.MonkeyPatch
+def test_write_is_not_retried_if_the_server_is_not_kvnode(
+    server: Server, by_fast_start: FastStart
 ) -> None:
-    server.answers = [(503, b"No cluster leader"), (200, b"true")]
+    server.responses, server.kvnode = [None], False
+    code, _, output = by_fast_start(address(server), "put a b")
+    assert (code, len(server.seen)) == (1, 1)
+    assert b"it may still have taken effect" in output
+
+
+def test_json_object_is_not_accepted_as_a_key_list(
+    server: Server, by_fast_start: FastStart
+) -> None:
+    """A proxy that requires a login may return such an object."""
+    server.responses = [(200, b'{"error": "log in"}')] * 2
+    assert by_fast_start(address(server), "list") == (None, b"", b"")
+    assert b"expected a list of keys" in by_typer(address(server), "list")[2]
+
+
+def test_wait_for_a_leader_is_announced_on_a_terminal(
+    server: Server, by_fast_start: FastStart, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.responses = [(503, b"No cluster leader"), (200, b"true")]
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-    code, _, told = by_quick(address(server), "put a b --timeout 20")
+    code, _, output = by_fast_start(address(server), "put a b --timeout 20")
     assert code == 0
-    assert re.fullmatch(rb"kvnode: No cluster leader; trying for \d+ s more\nstored a\n", told)
+    assert re.fullmatch(rb"kvnode: No cluster leader; retrying for up to \d+ s\nstored a\n", output)
 
 
-def test_a_refusal_is_said_as_always(server: Server, by_quick: Quick) -> None:
-    server.answers = [(403, b"Permission denied"), (403, b"Permission denied")]
-    told = by_quick(address(server), "get a")
-    assert told[:2] == (2, b"")
-    assert told[2].startswith(b"kvnode: Permission denied; the token in KVNODE_HTTP_TOKEN")
-    assert told[2].endswith(b"in the node's log, as access_refused\n")
-    assert told == by_typer(address(server), "get a")
+def test_permission_error_is_the_same_as_with_typer(
+    server: Server, by_fast_start: FastStart
+) -> None:
+    server.responses = [(403, b"Permission denied"), (403, b"Permission denied")]
+    output = by_fast_start(address(server), "get a")
+    assert output[:2] == (2, b"")
+    assert output[2].startswith(b"kvnode: Permission denied; the token in KVNODE_HTTP_TOKEN")
+    assert output[2].endswith(b"the node logs as access_refused\n")
+    assert output == by_typer(address(server), "get a")
 
 
 @pytest.mark.slow
-def test_a_silent_server_is_not_waited_for_twice(server: Server, by_quick: Quick) -> None:
-    with server.socket.dup():  # accepted by the system, answered by nobody
+def test_unresponsive_server_times_out(server: Server, by_fast_start: FastStart) -> None:
+    with server.socket.dup():  # the kernel accepts connections, but nothing responds
         server.shutdown()
-        code, _, told = by_quick(address(server), "get a --timeout 1")
+        code, _, output = by_fast_start(address(server), "get a --timeout 1")
     assert code == 1
-    assert b"no answer in time" in told
+    assert b"no response in time" in output
