@@ -82,7 +82,7 @@ def _text(name: str, *variables: str, help: str, panel: str | None = "TLS") -> A
     return Annotated[str, option]
 
 
-_OPTIONS: dict[str, tuple[Any, object]] = {
+CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "http_addr": (
         _text(
             "--http-addr",
@@ -236,7 +236,7 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
     parameters = [p.replace(annotation=hints[n]) for n, p in own.items() if n != "cluster"]
     parameters += [
         inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=hint)
-        for name, (hint, default) in _OPTIONS.items()
+        for name, (hint, default) in CONNECTION_OPTIONS.items()
         if name not in own
     ]
 

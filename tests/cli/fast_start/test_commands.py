@@ -13,7 +13,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.connection import _OPTIONS
+from kvnode.cli.connection import CONNECTION_OPTIONS
 from kvnode.cli.fast_start import commands
 
 FastStart = Callable[[str, str], tuple[int | None, bytes, bytes]]
@@ -92,7 +92,11 @@ def test_fast_start_knows_every_connection_variable(
     refusing: str, by_fast_start: FastStart, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A new environment variable must be added to the fast start too, unless it only affects TLS."""
-    declared = {name for hint, _ in _OPTIONS.values() for name in hint.__metadata__[0].envvar or ()}
+    declared = {
+        name
+        for hint, _ in CONNECTION_OPTIONS.values()
+        for name in hint.__metadata__[0].envvar or ()
+    }
     of_tls = {name for name in declared if re.search("CERT|CLIENT_KEY|TLS", name)}
     assert {name.partition("_")[2] for name in declared - of_tls} == {
         "HTTP_ADDR", "HTTP_TOKEN", "HTTP_TOKEN_FILE", "AUTH_METHOD", "AUTH_TOKEN_FILE",
