@@ -10,6 +10,7 @@ import re
 import sys
 from collections.abc import Iterator, Sequence
 from enum import Enum, EnumType
+from functools import cache
 from typing import Any, get_args, get_type_hints
 
 from typer.main import get_command
@@ -52,7 +53,7 @@ def markdown() -> str:
             param
             for param in command.params
             if (param.name, param.help) not in omitted
-            and param.name != "output"
+            and "--output" not in param.opts
             and not param.hidden
         ]
         parts += _section(name, command, own)
@@ -107,9 +108,8 @@ def _spelling(param: Any) -> str:
 
 def _description(param: Any, hint: Any) -> str:
     sentences = [_escaped(param.help or "")]
-    for kind in (hint, *get_args(hint)):
-        if isinstance(kind, EnumType):
-            sentences.append(f"One of {', '.join(f'`{each}`' for each in kind.__members__)}.")
+    if enum := next((kind for kind in (hint, *get_args(hint)) if isinstance(kind, EnumType)), None):
+        sentences.append(f"One of {', '.join(f'`{each}`' for each in enum.__members__)}.")
     if param.required and param.param_type_name == "option":
         sentences.append("Required.")
     elif param.default:
@@ -134,9 +134,18 @@ def _literal(value: object) -> str:
 
 
 def _escaped(text: str) -> str:
-    """Convert help text to one line of Markdown, with option names as code."""
+    """Convert help text to one line of Markdown, with commands and options as code."""
     text = re.sub(r"[*|<$]", r"\\\g<0>", " ".join(text.split()))
-    return re.sub(r"(?<![\w`-])--(?:[a-z][a-z-]*)?(?![\w-])", r"`\g<0>`", text)
+    return _code_pattern().sub(r"`\g<0>`", text)
+
+
+@cache
+def _code_pattern() -> re.Pattern[str]:
+    """Match a command of kvnode or Consul with an optional first option, or an option alone."""
+    names = [name.removeprefix("kvnode") for name, _ in _commands(get_command(app), "kvnode")]
+    command = f"(?:kvnode|consul)(?:{'|'.join(sorted(names, key=len, reverse=True))})"
+    option = r"(?:(?:--output|-o) json|--(?:[a-z][a-z-]*)?)"
+    return re.compile(rf"(?<![\w`-])(?:{command}(?: {option})?|{option})(?![\w-])")
 
 
 if __name__ == "__main__":

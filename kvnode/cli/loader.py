@@ -109,7 +109,7 @@ def _finished(app: typer.Typer) -> typer.Typer:
 
 
 def _agent() -> None:
-    """Run one node. kvnode agent --help lists its flags."""
+    """Run one node. For its flags, see kvnode agent --help."""
     raise AssertionError("main() handles this command before typer runs")
 
 

@@ -28,7 +28,7 @@ JSON or HCL file named by `--config-file`. The order of precedence is flags, var
 - Whitespace, a byte order mark and quotes around a value are stripped. Files can be UTF-8 or UTF-16.
 - The last column lists the equivalent Consul flags and keys. Other Consul options are logged as
   `flag_ignored` or `member_ignored`. A security setting either takes effect or is a startup error: see
-  [ACLs](../operations/security.md#consuls-security-settings). As in Consul, lists from several files are
+  [Security](../operations/security.md#consuls-security-settings). As in Consul, lists from several files are
   concatenated.
 - The variables of Consul's container image are supported: `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and
   `CONSUL_CLIENT_INTERFACE`. An address can be one of the templates `{{ GetPrivateIP }}`, `{{ GetPublicIP }}`

@@ -44,13 +44,13 @@ class Counting(KvnodeClient):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        knows_keys = self.requester._knows_keys
+        knows_keys = self.requester._supports_idempotency
 
         async def noted(deadline: float) -> bool:
             Counting.doubts += 1
             return await knows_keys(deadline)
 
-        self.requester._knows_keys = noted
+        self.requester._supports_idempotency = noted
 
 
 async def test_a_counter_counts_exactly_through_kills_of_the_leader(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import typer
 
-from kvnode.cli.connection import Cluster, WholeTimeout, ask_object
+from kvnode.cli.connection import Cluster, ask_object
 from kvnode.cli.inputs import opened
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, say
 from kvnode.client import KvnodeClient
@@ -38,7 +38,6 @@ def _group() -> None:
 def apply(
     cluster: Cluster,
     file: Annotated[str, typer.Argument(help="JSON file, or - for stdin.")],
-    timeout: WholeTimeout = 30.0,
     output: OutputOption = Output.text,
 ) -> None:
     """Create or update the policies, roles, tokens, auth methods and binding rules in a file.

@@ -90,6 +90,8 @@ def bench(
     --http-addr and fail over to the next one, so you can kill nodes during the run. The result includes
     the longest gap between acknowledged writes.
 
+    No ACL token is sent, so the anonymous or default token must be able to write under --prefix.
+
     Exits with 1 if no request succeeded or, with --verify, if an acknowledged write was lost or could
     not be read back.
 

@@ -109,7 +109,7 @@ def dev(
     ] = False,
     to_files: Annotated[bool, typer.Option("--log-to-files", hidden=True)] = False,
 ) -> None:
-    """Run a cluster until Ctrl-C, with one process on loopback for each of kvnode-0, kvnode-1, ….
+    """Run a cluster until Ctrl-C, with one process per node (kvnode-0, kvnode-1 and so on) on loopback.
 
     The data survives a restart with the same directory. Flags after -- are passed to every node (see
     kvnode agent --help). A node that dies is reported, and kvnode dev start restarts it.
