@@ -66,6 +66,7 @@ from kvnode.process.logs import Logs
 from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.replica.state.restoring import Volume
 from kvnode.transport.handshake import PROTOCOL
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport
@@ -212,7 +213,13 @@ class Agent:
                 replica.is_volume_full = is_full
 
             reserve = reserve_bytes(volume_bytes(config.data_dir))
+
+            def measured(free: int) -> None:
+                replica.is_reserve_free = free >= reserve
+
+            replica.restorer.volume = Volume(data_dir.free_bytes, reserve)
             space = DiskSpaceMonitor(
+                measured=measured,
                 free_bytes=data_dir.free_bytes,
                 reserve=reserve,
                 refuse=refuse,

@@ -75,6 +75,7 @@ class DiskSpaceMonitor:
         worker: Worker,
         rows: Callable[[], int],
         reclaim: Callable[[int], None],
+        measured: Callable[[int], None] = lambda _free: None,
     ) -> None:
         """Create the monitor. Polling begins with ``start``.
 
@@ -88,7 +89,9 @@ class DiskSpaceMonitor:
             worker: Runs ``free_bytes`` and ``reclaim``.
             rows: Returns the number of keys. A lower number than before indicates deletions.
             reclaim: Reclaims the space of deleted rows. It is called with the number of free bytes.
+            measured: Called with the number of free bytes after each check.
         """
+        self._measured = measured
         self._free_bytes = free_bytes
         self._reserve = reserve
         self._refuse = refuse
@@ -120,6 +123,7 @@ class DiskSpaceMonitor:
             # If the volume has failed, the next sync fails too and stops the node.
             self._scheduler.call_later(INTERVAL_S, self.start)
             return
+        self._measured(free)
         close = free < _LOW_SPACE_RESERVES * self._reserve
         self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if close else INTERVAL_S, self.start)
         full = _is_below(free, full_bytes(self._reserve), self.full)

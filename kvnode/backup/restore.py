@@ -96,7 +96,7 @@ async def _restore_at_once(
     plan = await staging.read(partial(_plan, loaded, options, omissions))
     highest = loaded.highest_index + options.bump_index
     rows = _rows(highest, plan, loaded)
-    await staging.stage(loaded.pieces(highest, *options.marker, before=rows))
+    await staging.stage(loaded.pieces(highest, *options.marker, before=rows), is_paced=True)
     await staging.await_prepared()
     await staging.read(
         partial(report_ended_sessions, loaded, plan.catalog, omissions, is_complete=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -30,6 +30,12 @@ WINDOW_BYTES: Final = 6 << 20
 """Pieces are proposed without waiting for earlier ones until this many bytes are unconfirmed."""
 _PREPARED_PER_PIECE_S: Final = 0.1
 """The restore does not wait for a voter that takes longer than this to prepare a piece."""
+_PACE_BYTES: Final = 8 << 20
+"""A paced restore runs at most twice this far ahead of the slowest voter. The log retains more by default."""
+_PACE_WAITS_S: Final = (10.0, 10.0, 5.0, 0.5)
+"""How long a paced restore waits for the voters, by the number of timeouts in a row: one may be stuck."""
+SPACE_WAIT_S: Final = 15.0
+"""How long a paced restore waits for compactions to free disk space."""
 
 
 class Staging:
@@ -41,9 +47,14 @@ class Staging:
         self._id = str(uuid.uuid4())
         self._pieces = 0
         self._has_begun = False
+        self._space_wait_s = 0.0
+        self._timeouts = 0
 
-    async def stage(self, pieces: Iterator[bytes]) -> int:
+    async def stage(self, pieces: Iterator[bytes], *, is_paced: bool = False) -> int:
         """Stage ``pieces`` after those of earlier calls, and return the index of the last one.
+
+        With ``is_paced``, wait regularly for all voters and check their free space. A voter that falls behind
+        the log needs a snapshot, which takes the space of the pieces twice more.
 
         Raises:
             RestoreFailed: Another restore began.
@@ -51,28 +62,51 @@ class Staging:
         """
         self._has_begun = True
         window: deque[tuple[RestorePiece, asyncio.Future[Result | KvnodeError]]] = deque()
-        index = 0
+        index = unchecked_bytes = 0
+        check: asyncio.Future[Any] | None = None
         while (data := await asyncio.to_thread(next, pieces, None)) is not None:
             piece = RestorePiece(self._id, self._pieces, data)
             self._pieces += 1
             window.append((piece, _call(partial(self._replica.write, piece))))
             while sum(len(sent.data) for sent, _ in window) >= WINDOW_BYTES:
                 index = await self._confirm(*window.popleft())
+            unchecked_bytes += len(data)
+            if is_paced and unchecked_bytes >= _PACE_BYTES:
+                if check is not None and await check is not None:
+                    await self._await_voters(_PACE_WAITS_S[self._timeouts])
+                check = self._check_voters()
+                unchecked_bytes = 0
+            if is_paced and index:
+                self._space_wait_s = SPACE_WAIT_S
         while window:
             index = await self._confirm(*window.popleft())
         return index
+
+    def _check_voters(self) -> asyncio.Future[Any]:
+        """Start to wait for the voters. The future's result is None, or an error if one lacks space."""
+        time = asyncio.get_running_loop().time
+        wait_s, began = _PACE_WAITS_S[self._timeouts], time()
+
+        def count_timeout(_check: object) -> None:
+            has_timed_out = time() - began >= 0.9 * wait_s
+            self._timeouts = min(self._timeouts + 1, len(_PACE_WAITS_S) - 1) if has_timed_out else 0
+
+        check = _call(partial(self._replica.await_restore_prepared, wait_s))
+        check.add_done_callback(count_timeout)
+        return check
 
     async def _confirm(
         self, piece: RestorePiece, sent: asyncio.Future[Result | KvnodeError]
     ) -> int:
         """Wait until a piece is staged. All earlier pieces are."""
         result = await sent
-        if isinstance(result, KvnodeError) and not _is_temporary(result):
+        may_wait = isinstance(result, DiskNearlyFull) and self._space_wait_s
+        if isinstance(result, KvnodeError) and not _is_temporary(result) and not may_wait:
             raise result
         if isinstance(result, KvnodeError) or not result.value:
             # The store also rejects a piece that overtook its predecessor, which cannot happen this time.
             try:
-                result = await self.write(piece)
+                result = await self._with_space(partial(self.write, piece))
             except Timeout as error:  # the piece may be staged, but no read can see it
                 raise Timeout(
                     f"the archive could not be staged ({error})", took_effect="no"
@@ -87,8 +121,23 @@ class Staging:
         Raises:
             DiskNearlyFull: A voter has no space for the new state.
         """
-        wait_s = min(self._pieces * _PREPARED_PER_PIECE_S, STALLED_S)
-        await _result(partial(self._replica.await_restore_prepared, wait_s))
+        await self._await_voters(min(self._pieces * _PREPARED_PER_PIECE_S, STALLED_S))
+
+    async def _await_voters(self, wait_s: float) -> None:
+        request = partial(self._replica.await_restore_prepared, wait_s)
+        await self._with_space(partial(_result, request))
+
+    async def _with_space(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a step for a while if a node lacks disk space, because compactions use some briefly."""
+        time = asyncio.get_running_loop().time
+        deadline = time() + self._space_wait_s
+        while True:
+            try:
+                return await step()
+            except DiskNearlyFull:
+                if time() >= deadline:
+                    raise
+            await asyncio.sleep(RETRY_S)
 
     async def finish(self, **conditions: Any) -> int | Refused:
         """Propose the final entry with these fields of ``RestoreFinish``; return its index, or its refusal.

@@ -15,6 +15,11 @@ EVENT_STREAM_HEAD = (
     b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\nX-Accel-Buffering: no\r\n"
 )
 """The headers for server-sent events. The last one disables response buffering in nginx."""
+NO_SPACE_ADVICE = (
+    "A restore keeps the current data until it is complete, so enlarge the volumes, "
+    "delete keys first, or restore into a new cluster"
+)
+"""Ends the error message of a restore that lacks disk space."""
 
 
 class Stream(NamedTuple):

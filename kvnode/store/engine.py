@@ -144,6 +144,18 @@ class Engine(ReadableEngine, Protocol):
         """Hint that many rows with ``start <= key < stop`` were deleted and that the range is now empty."""
         ...
 
+    def compact(self, start: bytes, stop: bytes) -> None:
+        """Free the disk space of deleted rows in ``[start, stop)``. Slow; any thread may call it."""
+        ...
+
+    def purge(self, start: bytes, stop: bytes) -> None:
+        """Delete the rows in ``[start, stop)`` and free their disk space, for an engine that was replaced.
+
+        Slow; any thread may call it. Other rows and open snapshots stay readable, but ``get`` may still
+        return a purged row.
+        """
+        ...
+
     def flush(self) -> None:
         """Make all earlier writes durable. This is slow and runs in a worker thread, concurrently with
         writes.
@@ -175,5 +187,13 @@ class EngineFactory(Protocol):
 
         The old generation's files are removed when its engine is closed, or at the latest by the next
         ``open_current``.
+        """
+        ...
+
+    def retain_previous(self, is_retained: bool) -> None:
+        """Set whether the generation before the current one survives the closing of its engine.
+
+        A restore retains it while it moves keys out of it (``restore.move_keys``). If the node stops during
+        that time, ``open_current`` completes the move.
         """
         ...

@@ -187,14 +187,15 @@ class Batches:
         self._batch.append((key, value))
         self._batch_bytes += len(key) + len(value)
         if len(self._batch) >= LOAD_ROWS_MAX or self._batch_bytes >= LOAD_BYTES_MAX:
-            self._write()
+            self.write()
 
     def finish(self, meta: Meta) -> None:
         """Write the remaining rows together with the meta record."""
         self._batch.append((META_KEY, encode_meta(meta)))
-        self._write()
+        self.write()
 
-    def _write(self) -> None:
+    def write(self) -> None:
+        """Write the rows that are still buffered."""
         self._engine.write(self._batch)
         self._batch = []
         self._batch_bytes = 0

@@ -1,8 +1,13 @@
-"""A backup needs no free space on the data volume. Real processes, each on a small file system."""
+"""A nearly full cluster can be saved, and restored into volumes of the same size.
+
+The nodes are real processes, each on a small file system.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -11,7 +16,9 @@ from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
 from tests.agent.test_full_volumes import fill, free_bytes, relieve, text_of, volume
+from tests.backup.archive.archives import archive, key, state
 from tests.chaos.processes import Cluster, Node, cluster
+from tests.chaos.verdict import digests_equal
 
 pytestmark = pytest.mark.slow
 VOLUME_MIB = 32
@@ -38,13 +45,12 @@ async def write_until_70_percent_full(made: Cluster, node: Node) -> None:
 
 async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Path) -> None:
     first, second = str(tmp_path / "70.snap"), str(tmp_path / "100.snap")
-    with (
-        volume(tmp_path / "old/kvnode-0/data", VOLUME_MIB),
-        volume(tmp_path / "new/kvnode-0/data", 3 * VOLUME_MIB),
-    ):
-        async with cluster(tmp_path / "old", 1) as old, cluster(tmp_path / "new", 1) as new:
+    with ExitStack() as volumes:
+        for name in ("old/kvnode-0", "new/kvnode-0", "new/kvnode-1", "new/kvnode-2"):
+            volumes.enter_context(volume(tmp_path / name / "data", VOLUME_MIB))
+        async with cluster(tmp_path / "old", 1) as old, cluster(tmp_path / "new") as new:
             await old.ready()
-            (source,), (target,) = old.nodes, new.nodes
+            source, target = old.nodes[0], new.nodes[0]
             await write_until_70_percent_full(old, source)
             expected = await old.dump(source)
             saved = await snapshot(source, "save", first)
@@ -70,12 +76,31 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             relieve(source)
 
             rejected = await snapshot(source, "restore", second)
-            assert "not enough free space" in rejected.stderr, (
-                "the old and the new data do not fit together"
+            assert "restore into a new cluster" in rejected.stderr, (
+                "both states do not fit together"
             )
             assert await old.dump(source) == expected
 
             await new.ready()
             restored = await snapshot(target, "restore", second)
             assert restored.exit_code == 0, restored.output
-            assert await new.dump(target) == expected
+            for node in new.nodes:
+                assert await new.dump(node) == expected
+            await digests_equal(new)
+            assert new.events("restore_moving_keys")
+
+
+async def test_restore_that_outgrows_the_volume_fails_and_frees_its_space(tmp_path: Path) -> None:
+    """The archive fits, because gzip halves hexadecimal text. The engine's LZ4 does not."""
+    rng, path = Random(0), tmp_path / "large.snap"
+    values = [rng.randbytes(20_000).hex().encode() for _ in range(800)]
+    path.write_bytes(archive(state([key(b"%05d" % at, one) for at, one in enumerate(values)])))
+    with volume(tmp_path / "kvnode-0/data", VOLUME_MIB):
+        async with cluster(tmp_path, 1) as made:
+            await made.ready()
+            (node,) = made.nodes
+            assert await made.put(node, "old", "kept")
+            rejected = await snapshot(node, "restore", str(path))
+            assert "enlarge the volumes" in rejected.stderr, rejected.output
+            await made.until(partial(made.put, node, "new", "accepted"), "a write succeeds")
+            assert await made.dump(node) == {"old": b"kept", "new": b"accepted"}

@@ -30,6 +30,7 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import ZERO, HardState, Membership, NodeId, Term
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.replica.state.restoring import Volume
 from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Prepared, Rows, Write
 from kvnode.transport.handshake import PROTOCOL
@@ -410,6 +411,9 @@ class SimNode:
         except BaseException:
             self.transport.stop()
             raise
+        if build.is_current and (ord(self.name[-1]) + self.life) % 2:
+            # Too little space for a second copy, so this node defers the keys of a restore.
+            replica.restorer.volume = Volume(lambda: 1, reserve=1)
         log = replica.raft.log
         around.invariants.began(node_id, log.base, log.last_index)
         around.trace(

@@ -13,17 +13,20 @@ from sortedcontainers import SortedDict
 
 from kvnode.errors import InvariantBroken
 from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.restore import has_deferred_keys, move_keys
 from kvnode.store.engine import Prepared, Rows, Write
 
 
 class MemoryDisk:
     """A simulated disk: a durable map, and the batches written since the last flush."""
 
-    __slots__ = ("durable", "unsynced")
+    __slots__ = ("durable", "previous", "unsynced")
 
     def __init__(self) -> None:
         self.durable: dict[bytes, bytes] = {}
         self.unsynced: list[Sequence[Write]] = []
+        self.previous: MemoryDisk | None = None
+        """The generation that this one replaced, until the next start."""
 
     def flush(self) -> None:
         """Make every batch durable."""
@@ -141,6 +144,14 @@ class MemoryEngine:
         if self._disk is not None:
             self._disk.flush()
 
+    def compact(self, start: bytes, stop: bytes) -> None:
+        """Do nothing, because deleted rows take no space."""
+
+    def purge(self, start: bytes, stop: bytes) -> None:
+        """Delete a range durably."""
+        self.write([(key, None) for key, _ in self.scan(start, stop)])
+        self.flush()
+
     def snapshot(self) -> MemorySnapshot:
         """Copy the rows."""
         return MemorySnapshot(self._rows)
@@ -163,7 +174,11 @@ class MemoryEngineFactory:
         """Open the current generation, including its unflushed batches."""
         self._current.flush()
         self._next = None
-        return MemoryEngine(self._current)
+        engine = MemoryEngine(self._current)
+        previous, self._current.previous = self._current.previous, None
+        while has_deferred_keys(engine):
+            move_keys(MemoryEngine(previous), engine, 1 << 20)
+        return engine
 
     def create_next(self) -> MemoryEngine:
         """Create an empty engine alongside the current one."""
@@ -178,7 +193,11 @@ class MemoryEngineFactory:
         """
         if self._next is None or self._next.unsynced:
             raise InvariantBroken("the next generation of the state is missing or not flushed")
+        self._next.previous, self._current.previous = self._current, None
         self._current, self._next = self._next, None
+
+    def retain_previous(self, is_retained: bool) -> None:
+        """Do nothing, because closing an engine never deletes its disk."""
 
     def unsynced_batches(self) -> int:
         """Number of batches of the current generation that a crash may lose."""

@@ -528,6 +528,23 @@ class RocksEngine:
         except Exception as error:
             raise self.failed(error, "the state engine could not be compacted") from error
 
+    def compact(self, start: bytes, stop: bytes) -> None:
+        """Free the disk space of deleted rows in a range; see ``Engine``."""
+        try:
+            self._db.flush()
+            self._db.compact_range(start, stop)
+        except Exception as error:
+            raise self.failed(error, "the state engine could not be compacted") from error
+
+    def purge(self, start: bytes, stop: bytes) -> None:
+        """Delete a range and free its disk space; see ``Engine``."""
+        self.writes += 1  # from now on, open snapshots scan with their own iterators
+        try:
+            self._db.delete_range(start, stop)
+        except Exception as error:
+            raise self.failed(error, "the state engine could not be written") from error
+        self.compact(start, stop)
+
     def memory(self) -> dict[str, int]:
         """Return the memory use in bytes by kind, or an empty dict if the engine is closed."""
         with suppress(DbClosedError):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +12,7 @@ from kvnode.config import Config
 from kvnode.disk.rocks.engine import OnCorrupt, RocksEngine, nobody
 from kvnode.disk.rocks.table import sync_path
 from kvnode.errors import CorruptLog, DiskFailed
+from kvnode.store.commands.restore import has_deferred_keys, move_keys
 
 _CURRENT: Final = "CURRENT"
 _CURRENT_NEW: Final = "CURRENT.new"
@@ -39,6 +41,7 @@ class RocksEngineFactory:
         self._config = config or Config()
         self._current = 0
         self._next = 0
+        self._retains_previous = False
 
     def open_current(self) -> RocksEngine:
         """Open the current generation, or create the first one in an empty directory.
@@ -57,6 +60,10 @@ class RocksEngineFactory:
             if not self._path(self._current).is_dir():
                 raise CorruptLog(f"{self._directory}: generation {self._current} is missing")
             engine = self._open(self._current, create=False)
+            with ExitStack() as on_error:
+                on_error.callback(engine.close)
+                self._resume_restore(engine)
+                on_error.pop_all()
             self._remove_leftovers()
         except OSError as error:
             raise DiskFailed(
@@ -83,12 +90,29 @@ class RocksEngineFactory:
             raise DiskFailed(f"{self._directory} could not switch its state: {error}") from error
         self._current, self._next = self._next, 0
 
+    def retain_previous(self, is_retained: bool) -> None:
+        """Set whether the previous generation survives the closing of its engine; see ``EngineFactory``."""
+        self._retains_previous = is_retained
+
+    def _resume_restore(self, engine: RocksEngine) -> None:
+        """Move the keys that an interrupted restore left in the previous generation."""
+        path = self._path(self._current - 1)
+        if has_deferred_keys(engine):
+            if not path.is_dir():
+                raise CorruptLog(f"{path} is missing, but it holds keys of an unfinished restore")
+            with closing(RocksEngine(path, self._config, create=False)) as previous:
+                while has_deferred_keys(engine):
+                    move_keys(previous, engine, self._config.write_buffer_bytes)
+        elif path.is_dir():
+            engine.flush()  # the last step of a move must be durable before its source is deleted
+
     def _path(self, generation: int) -> Path:
         return self._directory / str(generation)
 
     def _open(self, generation: int, *, create: bool) -> RocksEngine:
         def closed() -> None:
-            if generation != self._current:
+            is_retained = self._retains_previous and generation == self._current - 1
+            if generation != self._current and not is_retained:
                 shutil.rmtree(self._path(generation), ignore_errors=True)
 
         return RocksEngine(

@@ -14,14 +14,13 @@ import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import closing
-from typing import IO, Final, TypeVar
+from typing import IO, Final, TypeVar, cast
 
 import structlog
 from prometheus_client import CollectorRegistry
 
 from kvnode.acl.filtered_store import judge
 from kvnode.backup.archive import (
-    Container,
     Loaded,
     Meta,
     load,
@@ -30,16 +29,18 @@ from kvnode.backup.archive import (
     write_container,
 )
 from kvnode.backup.report import ClusterHasKeys, RestoreFailed, RestoreOptions, RestoreReport
-from kvnode.backup.restore import restore
+from kvnode.backup.restore import COMPLETE_LEVEL, restore
+from kvnode.backup.spool import ShrinkingFile
 from kvnode.errors import (
     BadArchive,
+    DiskNearlyFull,
     InvariantBroken,
     KvnodeError,
     NotNow,
     Overloaded,
 )
 from kvnode.http.backup_time import BackupTime
-from kvnode.http.bodies import Stream, Upload, close_spool, leave_room, open_spool
+from kvnode.http.bodies import NO_SPACE_ADVICE, Stream, Upload, close_spool, leave_room, open_spool
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Response, json_answer
 from kvnode.http.operations import Request
@@ -244,6 +245,8 @@ class SnapshotRoutes:
         except BadArchive as problem:
             _LOG.warning("snapshot_refused", reason=str(problem), size=upload.size)
             raise Refusal(500, str(problem)) from problem
+        except DiskNearlyFull as error:
+            raise DiskNearlyFull(f"{error}. {NO_SPACE_ADVICE}") from error
         except RestoreFailed as failure:
             status = 409 if isinstance(failure, ClusterHasKeys) else 500
             code = ErrorCode.OUTCOME_UNKNOWN if failure.is_partial else ErrorCode.CONFLICT
@@ -253,6 +256,7 @@ class SnapshotRoutes:
 
     async def _check(self, upload: Upload, state: IO[bytes]) -> Loaded:
         limit = self._settings.upload_bytes_max * UNPACKED_FACTOR
+        is_stored_once = self._replica.store.level() >= COMPLETE_LEVEL
         stop = threading.Event()
 
         def checkpoint(size: int) -> None:
@@ -262,11 +266,15 @@ class SnapshotRoutes:
                 leave_room(self._settings, size, "unpacked snapshot")
 
         def work() -> Loaded:
-            # The data is stored twice more: as staged pieces, and as the new state. Neither copy is
-            # compressed better than the archive, so a restore that fails this check cannot fit.
-            leave_room(self._settings, 2 * upload.size, "restore")
-            container: Container = open_container(upload.file, state, limit, checkpoint)
-            return load(container.state, container.meta.index)
+            if not is_stored_once:
+                # The data is stored twice more: as staged pieces, and as the new state. Neither copy is
+                # compressed better than the archive, so a restore that fails this check cannot fit.
+                leave_room(self._settings, 2 * upload.size, "restore")
+            archive = ShrinkingFile(upload.file)
+            container = open_container(cast("IO[bytes]", archive), state, limit, checkpoint)
+            loaded = load(container.state, container.meta.index)
+            archive.free_during_next_pass()
+            return loaded
 
         return await _in_thread(work, stop)
 

@@ -17,7 +17,7 @@ from aiohttp import web
 from kvnode.errors import DiskNearlyFull, Overloaded
 from kvnode.http import errors
 from kvnode.http.admission import Gate
-from kvnode.http.bodies import Upload, close_spool, leave_room, open_spool
+from kvnode.http.bodies import NO_SPACE_ADVICE, Upload, close_spool, leave_room, open_spool
 from kvnode.http.context import HttpSettings
 from kvnode.net.api_error import Refusal
 
@@ -106,6 +106,8 @@ async def _spooled(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T
     """
     try:
         return await asyncio.to_thread(work, *args, **kwargs)
+    except DiskNearlyFull as error:
+        raise DiskNearlyFull(f"{error}. {NO_SPACE_ADVICE}") from error
     except OSError as error:
         raise DiskNearlyFull(f"cannot spool the upload: {error}") from error
 

@@ -23,6 +23,7 @@ from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteR
 from kvnode.scheduling.budget import Backlog
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command, adds_data
+from kvnode.store.commands.restore import RestorePiece
 from kvnode.store.results import Result
 
 _DEFAULT: Final = Consistency.DEFAULT
@@ -83,7 +84,7 @@ class Intake:
                 f"{node.settings.command_bytes_max}"
             )
         elif node.write_refusal and (
-            adds_data(command) or (node.is_volume_full and node.is_leader)
+            _needs_space(node, command) or (node.is_volume_full and node.is_leader)
         ):
             error = DiskNearlyFull(node.write_refusal)
         if error is not None:
@@ -168,3 +169,14 @@ class Intake:
 def _completing_read(done: Done[ReadView], view: ReadView) -> Steps[None]:
     yield  # wait for an iteration with time budget left
     done(view, None)
+
+
+def _needs_space(node: Node, command: Command) -> bool:
+    """Return whether a node that rejects writes for lack of space rejects this command.
+
+    Pieces of a restore are rejected only while the reserve is in use, which compactions cause briefly.
+    Otherwise a restore could not fill the volume as far as ordinary writes did.
+    """
+    if type(command) is RestorePiece and node.store.level() >= 2:
+        return not node.is_reserve_free
+    return adds_data(command)

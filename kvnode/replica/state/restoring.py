@@ -1,45 +1,73 @@
-"""Builds the state that a restore leaves, beside the store (decision 0009).
+"""Builds the restored state in a new engine, alongside the store (decision 0009).
 
-Everybody waits while the last entry of a restore is applied, so most of the work is done before: each piece
-that was staged is written to the next engine while others still come. A node that was started meanwhile, or
-got a snapshot, has prepared less, and has more to do at the end. The outcome is the same.
+Writes pause while the final entry of a restore is applied, so most of the work is done before: each staged
+piece is written to the new engine while later pieces arrive. A node that restarted or received a snapshot in
+the meantime has more to do at the final entry, with the same result.
+
+That stores the keys twice. From feature level 2 on, a node that lacks the space *defers* them instead: it
+only validates the pieces, and moves the keys at the final entry, freeing the pieces as it goes. Each node
+decides this for itself, because the result is the same.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError, MustStop
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.node import Node
 from kvnode.replica.requests.service import LEVELS
-from kvnode.store.commands.restore import Rebuild, RestoreFinish
-from kvnode.store.engine import Engine, EngineFactory
+from kvnode.store.commands.restore import LEVELS as RESTORE_LEVELS
+from kvnode.store.commands.restore import (
+    PIECES,
+    PIECES_END,
+    Rebuild,
+    RestoreFinish,
+    has_deferred_keys,
+    move_keys,
+)
+from kvnode.store.engine import Engine, EngineFactory, EngineSnapshot
 
 Rebuilt = tuple[Engine | None, str]
-"""The fresh engine, which is current from now on; or None and what was wrong."""
+"""The new engine, which is now current; or None and the reason why the staged rows are inconsistent."""
 
 UNPREPARED_PIECES_MAX: Final = 16
 """A node that is short of disk space can still build this many pieces (8 MiB) in its reserve."""
+_SPACE_RETRY_S: Final = 0.1
+_SPACE_RETRIES: Final = 600
+"""How often one move of deferred keys pauses for free space, in total."""
+
+
+class Volume(NamedTuple):
+    """The disk space of a node."""
+
+    free_bytes: Callable[[], int]
+    """Measures the free space. It may block, so only the worker thread calls it."""
+    reserve: int
+    """The number of bytes that must stay free (RC-70)."""
 
 
 class Restorer:
-    """One node's next state, while a restore is under way."""
+    """Builds one node's next state during a restore."""
 
     def __init__(self, node: Node, engines: EngineFactory) -> None:
-        """Start with nothing prepared. ``engines`` makes the engine for the restored state."""
+        """Start with nothing prepared. ``engines`` creates the engine for the restored state."""
         self._node = node
         self._engines = engines
+        self.volume = Volume(lambda: 1 << 60, 0)
+        """Unlimited until the agent sets it."""
         self._is_preparing = False
         self._is_behind = False
-        """There are pieces that no job was told of."""
+        """Whether pieces were staged after the last job began."""
         self._has_begun = False
-        """Something may be prepared."""
+        """Whether a job may have created ``_rebuild``."""
         self._rebuild: Rebuild | None = None
-        """What is prepared; only jobs of the worker touch it."""
+        """The prepared state. Only the worker thread uses it."""
+        self._incomplete: Engine | None = None
+        """The new engine while deferred keys are moved into it."""
         self._prepared = 0
         """The number of pieces in ``_rebuild``, for the event loop."""
         self._ran_out_of_space = False
@@ -48,17 +76,31 @@ class Restorer:
         self._waiting: list[Done[Any]] = []
 
     def staging_changed(self, is_gone: bool) -> None:
-        """There is another piece, or all of them were dropped."""
-        if is_gone:
-            self.discard()
-        else:
+        """Handle a new staged piece, or with ``is_gone`` the deletion of all pieces."""
+        if not is_gone:
             self._is_behind = True
             self._prepare()
+            return
+        self.discard()
+        if self._can_defer():
+            # An idle engine never compacts, so a failed restore would leave the volume nearly full.
+            compact = partial(self._node.store.engine.compact, PIECES, PIECES_END)
+            self._node.worker.submit(compact, lambda _value, error: self._stop_if_fatal(error))
+
+    def _can_defer(self) -> bool:
+        return self._node.store.level() >= RESTORE_LEVELS["MOVE_KEY"]
+
+    def _stop_if_fatal(self, error: KvnodeError | None) -> None:
+        if isinstance(error, MustStop) and not isinstance(error, DiskFull):
+            self._node.fail(error)
 
     def _prepare(self) -> None:
         node = self._node
-        # The last room on a volume is not for what may never be needed.
-        if self._is_preparing or not self._is_behind or node.write_refusal:
+        if self._is_preparing or not self._is_behind:
+            return
+        can_defer = self._can_defer()
+        # The restore may never finish, so it must not use up the reserve. Deferring writes nothing.
+        if node.is_volume_full or (node.write_refusal and not can_defer):
             return
         self._is_preparing, self._is_behind, self._has_begun = True, False, True
         source, since = node.store.engine.snapshot(), node.store.data_index
@@ -66,15 +108,12 @@ class Restorer:
 
         def job() -> int:
             try:
-                if self._rebuild is None:
-                    self._rebuild = Rebuild(self._engines.create_next(), since)
-                self._rebuild.prepare(source)
-                # Else all of it would have to be synced at the end.
-                self._rebuild.engine.flush()
+                rebuild = self._prepare_pieces(source, since, can_defer=can_defer)
+                rebuild.engine.flush()  # otherwise the final entry would have to sync all of it
             except BaseException:
-                self.close()  # it broke off half-way, and the end may be the next job
+                self.close()  # it is half written, and the next job may be the final entry
                 raise
-            return self._rebuild.prepared
+            return rebuild.prepared
 
         def done(prepared: int | None, error: KvnodeError | None) -> None:
             source.close()
@@ -85,11 +124,37 @@ class Restorer:
                 self._prepared, self._ran_out_of_space = prepared or 0, isinstance(error, DiskFull)
             if error is None:
                 self._prepare()
-            elif isinstance(error, MustStop) and not isinstance(error, DiskFull):
-                node.fail(error)
-            self._answer()
+            self._stop_if_fatal(error)
+            self._notify_waiting()
 
         node.worker.submit(job, done)
+
+    def _prepare_pieces(self, source: EngineSnapshot, since: int, *, can_defer: bool) -> Rebuild:
+        """Prepare all staged pieces. If space runs short, start again and defer the keys. Blocks."""
+        if self._rebuild is None:
+            self._rebuild = Rebuild(self._engines.create_next(), since)
+        if not can_defer or self._rebuild.defers_keys:
+            self._rebuild.prepare(source)
+        elif not self._rebuild.prepare(source, self._has_space_for_copy):
+            self.close()
+            self._rebuild = Rebuild(self._engines.create_next(), since, defers_keys=True)
+            self._rebuild.prepare(source)
+        return self._rebuild
+
+    def _unsettled_bytes(self) -> int:
+        return 0 if self._rebuild is None else self._rebuild.unsettled_bytes
+
+    def _has_space_for_copy(self) -> bool:
+        # With twice the reserve, the second copy does not cause writes to be rejected.
+        return self.volume.free_bytes() - self._unsettled_bytes() >= 2 * self.volume.reserve
+
+    def _fits(self, pieces: int) -> bool:
+        """Return whether the rows that the final entry writes fit. A small restore may use the reserve."""
+        free = self.volume.free_bytes()
+        margin = self.volume.reserve
+        if pieces <= UNPREPARED_PIECES_MAX:
+            margin = min(margin, free // 2)
+        return free - self._unsettled_bytes() >= margin
 
     def when_prepared(self, done: Done[Any]) -> None:
         """Complete when this node has stopped preparing the pieces that it has applied.
@@ -97,27 +162,31 @@ class Restorer:
         The value is None, or the node's name if it lacks the disk space for the restored state.
         """
         self._waiting.append(done)
-        self._answer()
+        self._notify_waiting()
 
-    def _answer(self) -> None:
+    def _notify_waiting(self) -> None:
         while self._waiting and not self._is_preparing:
-            self._waiting.pop()(
-                self._node.transport.hello.name if self._lacks_space() else None, None
-            )
+            self._report_space(self._waiting.pop())
 
-    def _lacks_space(self) -> bool:
-        staging = self._node.store.staging()
+    def _report_space(self, done: Done[Any]) -> None:
+        node = self._node
+        name, staging = node.transport.hello.name, node.store.staging()
         if staging is None:
-            return False
-        is_far_behind = staging.number - self._prepared > UNPREPARED_PIECES_MAX
-        return self._ran_out_of_space or (is_far_behind and bool(self._node.write_refusal))
+            done(None, None)
+        elif self._ran_out_of_space:
+            done(name, None)
+        elif self._can_defer():
+            node.worker.submit(lambda: None if self._fits(staging.number) else name, done)
+        else:
+            is_far_behind = staging.number - self._prepared > UNPREPARED_PIECES_MAX
+            done(name if is_far_behind and node.write_refusal else None, None)
 
     def _reset_progress(self) -> None:
         self._discards += 1
         self._prepared, self._ran_out_of_space = 0, False
 
     def discard(self) -> None:
-        """Forget what is prepared, before the worker does anything else that it is asked for from now on."""
+        """Delete the prepared state, before the worker runs any job that is submitted later."""
         self._is_behind = False
         self._reset_progress()
         if self._has_begun:
@@ -125,35 +194,88 @@ class Restorer:
             self._node.worker.submit(self.close, lambda _value, _error: None)
 
     def close(self) -> None:
-        """Forget what is prepared; for the worker, or after its end."""
+        """Close the new engine, which deletes it unless it is current.
+
+        Call this on the worker thread, or after that thread has ended.
+        """
         rebuild, self._rebuild = self._rebuild, None
         if rebuild is not None:
             rebuild.engine.close()
+        incomplete, self._incomplete = self._incomplete, None
+        if incomplete is not None:
+            incomplete.close()
 
     def finish(self, index: Index, command: RestoreFinish, done: Done[Rebuilt]) -> None:
         """Complete the state after the entry at ``index``, and make it the current one on disk."""
         self._is_behind = self._has_begun = False
         self._reset_progress()
-        source = self._node.store.engine.snapshot()
+        old, can_defer = self._node.store.engine, self._can_defer()
+        source, since = old.snapshot(), self._node.store.data_index
 
         def job() -> Rebuilt:
             try:
-                if self._rebuild is None:
-                    self._rebuild = Rebuild(self._engines.create_next(), index)
-                problem = self._rebuild.finish(source, index, command)
-                if problem:
+                rebuild = self._prepare_pieces(source, since, can_defer=can_defer)
+                if problem := rebuild.finish(source, index, command):
+                    self.close()
                     return None, problem
-                fresh = self._rebuild.engine
-                fresh.flush()
-                # A switch that fails may have taken place: what is current then must not be removed.
-                self._rebuild = None
-                self._engines.switch_to_next()
-                return fresh, ""
+                rebuild.engine.flush()
+                if rebuild.defers_keys:
+                    old.flush()  # after the switch, the log cannot replay lost pieces
+            except BaseException:
+                self.close()
+                raise
             finally:
                 source.close()
-                self.close()
+            # A switch that fails may have taken effect, so the new engine must not be deleted.
+            self._rebuild = None
+            self._engines.switch_to_next()
+            if rebuild.defers_keys:
+                self._engines.retain_previous(True)
+                self._incomplete = rebuild.engine
+            return rebuild.engine, ""
 
-        self._node.worker.submit(job, done)
+        def switched(rebuilt: Rebuilt | None, error: KvnodeError | None) -> None:
+            if self._incomplete is None:
+                done(rebuilt, error)
+            else:
+                self._node.trace("restore_moving_keys", {"index": index, "pieces": command.pieces})
+                self._move_keys(old, self._incomplete, _SPACE_RETRIES, done)
+
+        self._node.worker.submit(job, switched)
+
+    def _move_keys(self, old: Engine, new: Engine, retries: int, done: Done[Rebuilt]) -> None:
+        """Move the deferred keys, one job per step so that the worker's other jobs can run in between.
+
+        A running compaction or a save of the old state delays the release of space, so the move pauses while
+        less than half of the reserve is free. If the volume fills up nevertheless, the node stops, and its
+        next start completes the move.
+        """
+        node, volume = self._node, self.volume
+        if node.stopped:
+            return
+
+        def job() -> bool | None:
+            """Return whether keys remain, or None to pause."""
+            if retries and volume.free_bytes() < volume.reserve // 2:
+                return None
+            move_keys(old, new, max(1, volume.reserve // 16))
+            return has_deferred_keys(new)
+
+        def moved(has_more: bool | None, error: KvnodeError | None) -> None:
+            if error is not None:
+                done(None, error)
+            elif has_more is None:
+                node.scheduler.call_later(
+                    _SPACE_RETRY_S, self._move_keys, old, new, retries - 1, done
+                )
+            elif has_more:
+                self._move_keys(old, new, retries, done)
+            elif not node.stopped:
+                self._incomplete = None
+                self._engines.retain_previous(False)
+                done((new, ""), None)
+
+        node.worker.submit(job, moved)
 
 
 def await_prepared(

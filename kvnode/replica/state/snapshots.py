@@ -75,8 +75,8 @@ class SnapshotSender:
                 lost = PeerUnreachable("this node does not lead any more", took_effect="no")
                 node.scheduler.call_soon(done, None, lost)
                 return
-            if node.store.engine is not engine:
-                # A restore has put another one in its place, and this one may be closed by now.
+            if node.store.engine is not engine or self._applier.rebuilding:
+                # A restore replaces the engine, and the dump would keep its files from being deleted.
                 gone = PeerUnreachable("the state was replaced meanwhile", took_effect="no")
                 node.scheduler.call_soon(done, None, gone)
                 return

@@ -94,6 +94,8 @@ HEAD_KEY: Final = RESTORE + b"\1"
 """Which restore is being staged, and how many pieces there are."""
 PIECES: Final = RESTORE + b"\2"
 """Table of pieces: this + number as 8 big-endian bytes -> the piece."""
+PIECES_END: Final = RESTORE + b"\3"
+"""The first raw key after the pieces."""
 _NUMBER: Final = Struct(">Q")
 _NOTE: Final = Struct("<B36sQ")
 """Version, id, number."""
@@ -102,7 +104,11 @@ HEADER_KEY: Final = RESTORE + b"\3"
 """Raw key of the first staged row of a complete restore. The row exists only inside the first piece."""
 _HEADER_VERSION: Final = 1
 _HEADER: Final = NumbersRecord("Q", _HEADER_VERSION, "the header of a restore")
-LEVELS: Final = {"HEADER_KEY": 2, "_HEADER_VERSION": 2}
+MOVE_KEY: Final = RESTORE + b"\4"
+"""Marks a new engine that still lacks deferred keys. It counts the moved pieces and all pieces."""
+_MOVE_VERSION: Final = 1
+_MOVE: Final = NumbersRecord("QQ", _MOVE_VERSION, "the progress of a restore")
+LEVELS: Final = {"HEADER_KEY": 2, "_HEADER_VERSION": 2, "MOVE_KEY": 2, "_MOVE_VERSION": 2}
 """See ``kvnode.feature_levels``."""
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
@@ -277,15 +283,20 @@ class Rebuild:
     and throws it away after any other outcome.
     """
 
-    def __init__(self, engine: Engine, since: int) -> None:
+    def __init__(self, engine: Engine, since: int, *, defers_keys: bool = False) -> None:
         """Start with nothing prepared.
 
         Args:
             engine: It must be empty.
             since: A data index that is below that of the restore.
+            defers_keys: Validate and count the keys that need no conversion, but leave them in their pieces
+                for ``move_keys``. This saves disk space, and requires feature level 2.
         """
         check_empty(engine)
         self.engine = engine
+        self.defers_keys = defers_keys
+        self.unsettled_bytes = 0
+        """The size of the rows in prepared pieces that only ``finish`` can write."""
         self._batches = Batches(engine)
         self._since = since
         self._index = 0
@@ -305,10 +316,13 @@ class Rebuild:
         self._keys = 0
         self._former = Meta()
 
-    def prepare(self, source: EngineSnapshot) -> None:
-        """Write what does not depend on the end, of the pieces that were staged since the last time.
+    def prepare(self, source: EngineSnapshot, has_space: Callable[[], bool] = lambda: True) -> bool:
+        """Process the pieces that were staged since the last call, and write their settled keys.
 
-        What is not sound is left for ``finish`` to find.
+        A piece that is inconsistent ends the work; ``finish`` reports it.
+
+        Returns:
+            False if the work ended early because ``has_space``, which is called before each piece, was false.
 
         Raises:
             CorruptLog: A piece is not what was staged.
@@ -316,6 +330,8 @@ class Rebuild:
         """
         self._read_header(source)
         while (data := _piece(source, self._prepared)) is not None:
+            if not has_space():
+                return False
             rows = read_chunk(data)[1]
             last = self._last
             try:
@@ -323,13 +339,15 @@ class Rebuild:
                     self._check(raw, record)
             except (Unsound, InvariantBroken):
                 self._last = last
-                return
+                break
             for raw, record in rows:
                 if _is_settled(raw, record, self._since):
-                    self._put_key(raw, record)
+                    self._put_settled(raw, record)
                 else:
                     self._unsettled.add(self._prepared)
+                    self.unsettled_bytes += len(raw) + len(record)
             self._prepared += 1
+        return True
 
     @property
     def prepared(self) -> int:
@@ -386,11 +404,11 @@ class Rebuild:
                     self._add(raw, record)
         except Unsound as problem:
             return str(problem)
-        with closing(
-            source.scan(PIECES + _NUMBER.pack(command.pieces), RESTORE + b"\3")
-        ) as rows_left:
+        with closing(source.scan(PIECES + _NUMBER.pack(command.pieces), PIECES_END)) as rows_left:
             if next(rows_left, None) is not None:
                 raise CorruptLog(f"a restore has more pieces than its note says, {command.pieces}")
+        if self.defers_keys:
+            self._batches.put(MOVE_KEY, _MOVE.encode(MOVE_KEY, 0, command.pieces))
         self._end(command.restore_id, index)
         return ""
 
@@ -433,7 +451,7 @@ class Rebuild:
             Unsound: It does not fit the ones before.
         """
         if _is_settled(raw, record, self._index):
-            self._put_key(raw, record)
+            self._put_settled(raw, record)
             return
         table = raw[:1]
         try:
@@ -450,6 +468,13 @@ class Rebuild:
                 self._catalog.add(raw, record)
         except CorruptLog as error:
             raise InvariantBroken(f"a restore holds what cannot be read: {error}") from error
+
+    def _put_settled(self, raw: bytes, record: bytes) -> None:
+        if self.defers_keys:
+            self._keys += 1
+            self._digest += int.from_bytes(record[:MARK_BYTES], "big")
+        else:
+            self._put_key(raw, record)
 
     def _put_key(self, raw: bytes, record: bytes) -> None:
         self._keys += 1
@@ -536,7 +561,45 @@ class Rebuild:
         )
 
 
-def _piece(source: EngineSnapshot, number: int) -> bytes | None:
+def has_deferred_keys(engine: Engine) -> bool:
+    """Return whether ``move_keys`` must complete this engine before a store may use it."""
+    return engine.get(MOVE_KEY) is not None
+
+
+def move_keys(old: Engine, new: Engine, step_bytes: int) -> None:
+    """Move about ``step_bytes`` of deferred keys to ``new``, and free the space of their pieces in ``old``.
+
+    This destroys the staged state, so ``old`` must be flushed and ``new`` must already be the current engine.
+    A piece is deleted only after its keys and the progress are durable, so the move can be resumed after a
+    crash. Call this while ``has_deferred_keys(new)``.
+
+    Raises:
+        CorruptLog: A piece is missing or corrupt.
+        DiskFailed: An engine could not be written.
+    """
+    record, done = new.get(MOVE_KEY), read_note(new.get, DONE_KEY)
+    assert record is not None, "keys are deferred"
+    assert done is not None, "both records were flushed before the switch"
+    number, pieces = _MOVE.decode(MOVE_KEY, record)
+    batches = Batches(new)
+    size = 0
+    while number < pieces and size < step_bytes:
+        data = _piece(old, number)
+        if data is None:
+            raise CorruptLog(f"piece {number} of a restore is missing")
+        for raw, row in read_chunk(data)[1]:
+            if _is_settled(raw, row, done.number):
+                batches.put(raw, row)
+        size += len(data)
+        number += 1
+    batches.write()
+    new.write([(MOVE_KEY, _MOVE.encode(MOVE_KEY, number, pieces) if number < pieces else None)])
+    new.flush()
+    if number < pieces:  # after the last step, the whole old engine is deleted
+        old.purge(PIECES, PIECES + _NUMBER.pack(number))
+
+
+def _piece(source: Engine | EngineSnapshot, number: int) -> bytes | None:
     raw = PIECES + _NUMBER.pack(number)
     with closing(source.scan(raw, raw + b"\0")) as rows:
         return next(rows, (raw, None))[1]

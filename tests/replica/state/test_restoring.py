@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -9,8 +10,11 @@ import pytest
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
+from kvnode.replica.state.restoring import Volume
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
@@ -536,3 +540,72 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
     cluster.run(4.0)
     assert answers.calls == 1
     assert isinstance(answers.error, DiskNearlyFull) == is_rejected
+
+
+RESERVE = 16
+"""With this reserve, each step moves one piece."""
+
+
+def tight(free: Callable[[], int] = lambda: RESERVE) -> tuple[Cluster, Machine, Machine]:
+    """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
+    cluster = Cluster(3)
+    for machine in cluster.machines:
+        machine.level = 2
+    leader = cluster.found().led_by(0)
+    ask(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
+    follower = cluster.machines[2]
+    follower.replica.restorer.volume = Volume(free, RESERVE)
+    return cluster, leader, follower
+
+
+def staged_pieces(machine: Machine) -> int:
+    return len(list(machine.replica.store.engine.scan(PIECES, PIECES_END)))
+
+
+@pytest.mark.parametrize("then", ["continues", "is killed"])
+def test_move_of_deferred_keys_pauses_for_space_and_survives_a_crash(then: str) -> None:
+    space = [100 * RESERVE]
+
+    def free() -> int:
+        is_half_moved = follower.replica.applier.rebuilding and staged_pieces(follower) == 2
+        return 0 if is_half_moved and len(space) == 1 else space[0]
+
+    cluster, leader, follower = tight(free)
+    commands = pieces(ROWS, 3)
+    ask(cluster, leader, commands[:2])
+    cluster.run(1.0)
+    space[0] = RESERVE  # the keys that are already prepared are discarded
+    assert ask(cluster, leader, commands[2:]) == [True] * 3
+    cluster.run(2.0)
+    assert staged_pieces(follower) == 2
+    assert old(follower), "stale reads return the old state during the move"
+    if then == "continues":
+        space.append(RESERVE)
+    else:
+        follower.kill()
+        follower.start()
+        assert restored(follower)
+    cluster.until(lambda: all(map(restored, cluster.machines)), 1.0)
+    alike(cluster)
+
+
+@pytest.mark.parametrize(("ttl_ns", "is_rejected"), [(0, False), (10**12, True)])
+def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: bool) -> None:
+    cluster, leader, _ = tight(lambda: RESERVE + 1)
+    rows = [key_row(b"%02d" % number, ttl_ns=ttl_ns) for number in range(20)]
+    ask(cluster, leader, pieces(rows, 1)[:-1])
+    answers = Answers()
+    leader.replica.await_restore_prepared(3.0, answers)
+    cluster.until(lambda: answers.calls)
+    assert isinstance(answers.error, DiskNearlyFull) == is_rejected
+
+
+@pytest.mark.parametrize("is_reserve_free", [False, True])
+def test_pieces_are_rejected_only_while_the_reserve_is_in_use(is_reserve_free: bool) -> None:
+    cluster, leader, _ = tight()
+    for machine in cluster.machines:
+        machine.replica.write_refusal = "the volume is nearly full"
+        machine.replica.is_reserve_free = is_reserve_free
+    answers = leader.ask(pieces(ROWS)[0])
+    cluster.until(lambda: answers.calls)
+    assert isinstance(answers.error, DiskNearlyFull) != is_reserve_free
