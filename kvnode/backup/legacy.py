@@ -65,18 +65,18 @@ async def restore_in_steps(
     # Higher indexes of the archive become the index of this empty piece, which no key has had. Nodes can then
     # prepare those keys before the final entry.
     begun = await staging.stage(iter([encode_rows(())]))
-    need_no_keys = partial(_need_no_keys, options)
+    require_no_keys = partial(_require_no_keys, options)
     # The final entry of an earlier attempt cannot take effect after the first piece.
-    await staging.read(need_no_keys)
+    await staging.read(require_no_keys)
     await staging.stage(loaded.pieces(begun, *options.marker))
     await staging.await_prepared()
-    await staging.read(need_no_keys)
+    await staging.read(require_no_keys)
     additions = _Additions(staging, Omissions(loaded.omissions))
     try:
         acls = await additions.add_acls(loaded)
         await additions.add_catalog(loaded)
         await additions.add_queries(loaded.queries)
-        await staging.read(need_no_keys)
+        await staging.read(require_no_keys)
         index = await staging.finish()
     except KvnodeError as error:
         if additions.has_written:
@@ -86,7 +86,7 @@ async def restore_in_steps(
     return RestoreReport(index, False, acls, additions.omissions.all(), (_LIMITATIONS,))
 
 
-def _need_no_keys(options: RestoreOptions, view: View) -> None:
+def _require_no_keys(options: RestoreOptions, view: View) -> None:
     if options.once is not None and view.meta.count:
         raise ClusterHasKeys(view.meta.count)
 
@@ -112,7 +112,7 @@ class _Additions:
         """Whether a write may have taken effect."""
 
     async def add_acls(self, loaded: Loaded) -> AclOutcome:
-        """Write the archive's ACLs unless the cluster has its own. The data is never without them."""
+        """Write the archive's ACLs unless the cluster has its own, before the keys that they protect."""
         rows = [one.row for one in loaded.acls.records]
         if not rows and not loaded.acls.omissions:
             return "none"
@@ -168,7 +168,8 @@ class _Additions:
     async def add_catalog(self, loaded: Loaded) -> None:
         """Register the nodes, services and checks that are missing."""
         missing = await self._staging.read(partial(_missing_catalog, loaded, self.omissions))
-        # Concurrent proposals may be reordered, and a service is refused if its node is not there yet.
+        # Concurrent proposals may be reordered, and a service is rejected if its node does not exist
+        # yet.
         for with_nodes in (True, False):
             part = [one for one in missing if isinstance(one[0], Node) is with_nodes]
             for start in range(0, len(part), REGISTERED_AT_ONCE):

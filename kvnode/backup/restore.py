@@ -64,7 +64,7 @@ async def restore(replica: ReplicaFacade, loaded: Loaded, options: RestoreOption
     with closing(Staging(replica)) as staging:
         await staging.catch_up()
         if replica.store.level() >= COMPLETE_LEVEL:
-            report = await _restore_at_once(staging, loaded, options)
+            report = await _restore_atomically(staging, loaded, options)
         elif options.replace_acls or options.bump_index:
             raise LevelTooLow(
                 "replacing the ACLs and bumping the index require feature level 2; finish the upgrade first "
@@ -89,7 +89,7 @@ class _Plan(NamedTuple):
     catalog: list[ArchivedNode]
 
 
-async def _restore_at_once(
+async def _restore_atomically(
     staging: Staging, loaded: Loaded, options: RestoreOptions
 ) -> RestoreReport:
     omissions = Omissions(loaded.omissions)
@@ -146,9 +146,9 @@ def _rows(highest: int, plan: _Plan, loaded: Loaded) -> Iterator[Row]:
 
 
 async def _finish(staging: Staging, mode: AclMode, *, if_no_keys: bool) -> tuple[int, AclMode]:
-    """Propose the final entry; return its index, and what it did with the ACLs.
+    """Propose the final entry; return its index, and the ACL mode that it applied.
 
-    ACLs are added only to a cluster that has none of its own. The entry is refused if the ACLs changed after
+    ACLs are added only to a cluster that has none of its own. The entry is rejected if the ACLs changed after
     that was checked, and then the check is repeated.
     """
     for _ in range(_FINISH_ATTEMPTS):

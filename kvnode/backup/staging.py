@@ -140,7 +140,7 @@ class Staging:
             await asyncio.sleep(RETRY_S)
 
     async def finish(self, **conditions: Any) -> int | Refused:
-        """Propose the final entry with these fields of ``RestoreFinish``; return its index, or its refusal.
+        """Propose the final entry with these fields of ``RestoreFinish``; return its index or ``Refused``.
 
         Raises:
             RestoreFailed: Another restore began, or the staged rows are inconsistent.

@@ -1,8 +1,8 @@
-"""Received snapshots on disk.
+"""Stores a snapshot that is received from the leader.
 
-A snapshot arrives chunk by chunk under a temporary name and gets its own only when it is whole and
-synced (RC-9); at most one finished and one unfinished snapshot exist. Every chunk has a checksum, and
-a running hash goes over the whole (RC-36).
+A snapshot is written chunk by chunk under a temporary name, and is renamed when it is complete and
+synced (RC-9). At most one complete and one incomplete snapshot exist. Every chunk has a checksum, and a
+hash covers all chunks (RC-36).
 
     file     ::= magic(8) header chunk* trailer
     header   ::= bytes(4) crc(4) JSON of the meta
@@ -24,7 +24,7 @@ from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.raft.types import Index, LogId, Membership, SnapshotMeta, Term
 
 CHUNK_BYTES_MAX = 64 << 20
-"""Bound on a chunk; a longer one on disk is damage."""
+"""The maximum size of a chunk. A larger size on disk indicates corruption."""
 
 _MAGIC = b"kvnodsnp"
 _PART = Struct("<II")
@@ -34,10 +34,10 @@ _FORMAT = 1
 
 
 class FileSnapshotStore:
-    """``kvnode.ports.SnapshotStore`` in one directory. Used by one thread at a time."""
+    """Implements ``kvnode.ports.SnapshotStore`` in a directory. One thread may use it at a time."""
 
     def __init__(self, fs: FileSystem, directory: str) -> None:
-        """Use a directory, made when missing; an unfinished snapshot in it is removed."""
+        """Create the directory if it is missing, and delete an incomplete snapshot in it."""
         if not fs.exists(directory):
             fs.mkdir(directory)
             fs.sync_dir(directory.rpartition("/")[0])
@@ -48,43 +48,44 @@ class FileSnapshotStore:
         fs.unlink(self._path + TEMPORARY)
 
     def begin(self, meta: SnapshotMeta) -> FileSnapshotWriter:
-        """See ``kvnode.ports.SnapshotStore``."""
+        """Start to write a snapshot, and abort the one that is being written."""
         if self._writer is not None:
             self._writer.abort()
         self._writer = FileSnapshotWriter(self._fs, self._directory, self._path, meta)
         return self._writer
 
     def complete(self) -> tuple[SnapshotMeta, str] | None:
-        """See ``kvnode.ports.SnapshotStore``. Reads and checks all of it.
+        """Verify the complete snapshot, and return its metadata and its handle; None if there is none.
 
         Raises:
-            CorruptLog: A finished snapshot is damaged.
+            CorruptLog: The snapshot is corrupt.
         """
         if not self._fs.exists(self._path):
             return None
-        self._fs.sync_dir(self._directory)  # a process that died before it did so left the name
+        # the process that renamed it may have died before syncing
+        self._fs.sync_dir(self._directory)
         with _Reader(self._fs, self._path) as reader:
             for _ in reader.chunks():
                 pass
             return reader.meta, self._path
 
     def read(self, handle: str) -> Iterator[bytes]:
-        """See ``kvnode.ports.SnapshotStore``. The end is checked as well as each chunk."""
+        """Yield the chunks of a snapshot, verifying each of them and finally the trailer."""
         with _Reader(self._fs, handle) as reader:
             yield from reader.chunks()
 
     def discard(self) -> None:
-        """See ``kvnode.ports.SnapshotStore``. Nothing when there is none."""
+        """Delete the complete snapshot durably, if there is one."""
         if self._fs.exists(self._path):
             self._fs.unlink(self._path)
             self._fs.sync_dir(self._directory)
 
 
 class FileSnapshotWriter:
-    """``kvnode.ports.SnapshotWriter``: one snapshot being received."""
+    """Implements ``kvnode.ports.SnapshotWriter`` for one snapshot that is being received."""
 
     def __init__(self, fs: FileSystem, directory: str, path: str, meta: SnapshotMeta) -> None:
-        """Start the temporary file."""
+        """Create the temporary file and write its header."""
         self._fs = fs
         self._directory = directory
         self._path = path
@@ -99,13 +100,13 @@ class FileSnapshotWriter:
         self._part(_encode_meta(meta))
 
     def write(self, chunk: bytes) -> None:
-        """See ``kvnode.ports.SnapshotWriter``. An empty chunk is nothing.
+        """Append a chunk. An empty chunk is ignored.
 
         Raises:
-            DiskFull: No space; the caller aborts, and nothing else is harmed.
+            DiskFull: The volume is full. The caller aborts this snapshot; other data is unaffected.
         """
         if len(chunk) > CHUNK_BYTES_MAX:
-            raise InvariantBroken(f"a snapshot chunk of {len(chunk)} bytes")
+            raise InvariantBroken(f"a snapshot chunk of {len(chunk)} bytes is too large")
         if chunk:
             self._part(chunk)
             self._chunks += 1
@@ -113,7 +114,7 @@ class FileSnapshotWriter:
             self._hash.update(chunk)
 
     def commit(self) -> None:
-        """See ``kvnode.ports.SnapshotWriter``."""
+        """Write the trailer, sync the file, and rename it durably."""
         body = _TRAILER.pack(self._chunks, self._data_bytes, self._hash.digest())
         file = self._put(_PART.pack(0, crc32(body)) + body)
         file.sync()
@@ -123,7 +124,7 @@ class FileSnapshotWriter:
         self._fs.sync_dir(self._directory)
 
     def abort(self) -> None:
-        """See ``kvnode.ports.SnapshotWriter``."""
+        """Delete the temporary file, unless the snapshot was committed."""
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -134,7 +135,7 @@ class FileSnapshotWriter:
 
     def _put(self, data: bytes) -> File:
         if self._file is None:
-            raise InvariantBroken("the snapshot is finished or was given up")
+            raise InvariantBroken("the snapshot was already committed or aborted")
         self._file.pwrite(data, self._offset)
         self._offset += len(data)
         return self._file
@@ -175,13 +176,13 @@ class _Reader:
             yield data
         body = self._checked(_TRAILER.size, checksum, at)
         if _TRAILER.unpack(body) != (count, total, running.digest()):
-            raise CorruptLog(f"{self._path}: the whole does not have the hash that its end states")
+            raise CorruptLog(f"{self._path}: the chunks do not match the hash in the trailer")
         if self._file.size() != self._offset:
-            raise CorruptLog(f"{self._path}: there is more after the end, at {self._offset}")
+            raise CorruptLog(f"{self._path}: unexpected data after the trailer, at {self._offset}")
 
     def _read_meta(self) -> SnapshotMeta:
         if self._take(len(_MAGIC)) != _MAGIC:
-            raise CorruptLog(f"{self._path}: no snapshot: its first bytes are wrong")
+            raise CorruptLog(f"{self._path}: not a snapshot: wrong magic number")
         at = self._offset
         size, checksum = _PART.unpack(self._take(_PART.size))
         data = self._checked(size, checksum, at)

@@ -21,7 +21,7 @@ ANOTHER_ID = "33333333-3333-4333-8333-333333333333"
 
 
 class Site(Ruled):
-    """One cluster."""
+    """A single-node cluster with ACLs, and helpers to fill, save and restore it."""
 
     def apply(self, command: Any) -> None:
         replica = self.node.replica

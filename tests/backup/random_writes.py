@@ -28,7 +28,7 @@ ODD_STRINGS = (
 )
 ODD_NUMBERS = (0, -1, 65_536, 2**31, 2**63 - 1, -(2**63), 2**64 - 1, 10**20, 10**400, 1.5, 1e300)
 ODD_DURATIONS = ("0s", "-1s", "1.5h", "87600h", "2562047h", 3600 * 10**9, 2**63 - 1)
-"""None is short, so that nothing expires during a test."""
+"""All of these durations are long, so that nothing expires during a test."""
 
 
 @cache

@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.snapshots``."""
+"""A received snapshot file is atomic, durable and verified."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_committed_snapshot_is_read_back_after_a_crash(chunks: list[bytes]) ->
     assert list(store.read(found[1])) == chunks
 
 
-def test_there_is_none_at_first_and_none_after_discard() -> None:
+def test_no_snapshot_exists_initially_or_after_discard() -> None:
     disk, store = fresh()
     assert store.complete() is None
     receive(store, [b"x"])
@@ -61,7 +61,7 @@ def test_there_is_none_at_first_and_none_after_discard() -> None:
     assert FileSnapshotStore(disk, "/d/snapshots").complete() is None
 
 
-def test_the_newest_committed_one_counts_and_an_unfinished_one_does_not() -> None:
+def test_only_the_newest_committed_snapshot_is_returned() -> None:
     disk, store = fresh()
     receive(store, [b"old"], 1)
     first = store.begin(meta(2))
@@ -83,8 +83,8 @@ def test_the_newest_committed_one_counts_and_an_unfinished_one_does_not() -> Non
     assert (found[0], list(store.read(found[1]))) == (meta(4), [b"new"])
 
 
-def test_a_crash_anywhere_leaves_the_old_the_new_or_none() -> None:
-    """RC-9, RC-37."""
+def test_crash_at_any_step_leaves_a_complete_snapshot() -> None:
+    """It is the old snapshot or the new one, never a partial file (RC-9, RC-37)."""
     for at in range(1, 20):
         for seed in range(4):
             disk, store = fresh()
@@ -105,8 +105,8 @@ def test_a_crash_anywhere_leaves_the_old_the_new_or_none() -> None:
             assert (found[0], content) in ([new] if done else [(meta(1), b"old" * 500), new])
 
 
-def test_what_complete_returns_is_durable() -> None:
-    """Also when the process before died between the rename and the sync of the directory."""
+def test_snapshot_returned_by_complete_is_durable() -> None:
+    """This also holds if the previous process died between the rename and the directory sync."""
     for seed in range(20):
         disk, store = fresh()
         disk.rng = random.Random(seed)
@@ -122,8 +122,8 @@ def test_what_complete_returns_is_durable() -> None:
 
 
 @given(st.randoms(use_true_random=False))
-def test_any_damage_is_found(rng: random.Random) -> None:
-    """RC-36, RC-71, RC-73: also a chunk that is missing whole, twice there, or in another place."""
+def test_any_corruption_is_detected(rng: random.Random) -> None:
+    """RC-36, RC-71, RC-73: this includes missing, duplicated and reordered chunks."""
     disk, store = fresh()
     receive(store, [rng.randbytes(100), rng.randbytes(100), b"x" * 100])
     good = bytes(disk.inode(PATH).durable)
@@ -148,7 +148,7 @@ def test_any_damage_is_found(rng: random.Random) -> None:
         list(store.read(PATH))
 
 
-def test_a_full_disk_harms_only_the_snapshot() -> None:
+def test_full_disk_leaves_the_previous_snapshot_intact() -> None:
     disk, store = fresh()
     receive(store, [b"old"], 1)
     writer = store.begin(meta(2))
@@ -161,7 +161,7 @@ def test_a_full_disk_harms_only_the_snapshot() -> None:
     assert found[0] == meta(1)
 
 
-def test_on_the_real_file_system(tmp_path: Path) -> None:
+def test_round_trip_on_the_real_file_system(tmp_path: Path) -> None:
     store = FileSnapshotStore(OsFileSystem(), f"{tmp_path}/snapshots")
     chunks = [bytes([i]) * 70_000 for i in range(20)]
     receive(store, chunks)

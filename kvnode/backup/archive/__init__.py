@@ -1,30 +1,30 @@
-"""Consul's snapshot archives: written so that Consul can restore them, and read when Consul wrote them.
+"""Reads and writes snapshot archives in Consul's format, compatible in both directions.
 
 The format
 ----------
-An archive is a gzipped tar of ``meta.json``, ``state.bin`` and ``SHA256SUMS``. ``container`` knows that
-layer, ``state`` the records inside ``state.bin``, ``save`` makes both from a view of the store, and ``load``
-turns the records into the pieces of a restore (``kvnode.store.commands.restore``). Everything here blocks
-and runs in a thread; nothing here knows HTTP, Raft or an event loop.
+An archive is a gzipped tar of ``meta.json``, ``state.bin`` and ``SHA256SUMS``. ``container`` handles
+that layer, and ``state`` handles the records inside ``state.bin``. ``save`` encodes a view of the
+store, and ``load`` turns the records into the pieces of a restore (``kvnode.store.commands.restore``).
+``acls``, ``catalog`` and ``queries`` convert those kinds of records; ``kvnode.backup`` decides which of
+them a restore stages. All functions block and run in a thread. None depends on HTTP, Raft or an event
+loop.
 
-What Consul does not have
--------------------------
-Consul's process ends at an unknown type of record, and Consul refuses another file in the tar. It ignores
-unknown members of maps (tried with 1.8.7: the header, keys, sessions, ``meta.json``). So data that only
-kvnode has are a member ``Kvnode`` of those maps: a key's TTL in the key's record, lock-delays in the header.
-Restoring such an archive into Consul loses these and nothing else.
+Data that Consul does not have
+------------------------------
+Consul crashes at an unknown record type, and rejects an additional file in the tar. It ignores unknown
+fields of maps (tested with 1.8.7 for the header, keys, sessions and ``meta.json``). So kvnode's own
+data is in a field named ``Kvnode``: for example, a key's TTL is in the key's record, and lock-delays
+are in the header. A restore into Consul loses only this data.
 
 Invariants
 ----------
-- An archive is not trusted. Every length is checked against a bound, no name in it is used as a path, it is
-  unpacked into one nameless file only, and all of it has been checked before the first piece is restored.
-- Every defect is a ``BadArchive`` with an explanation, never another exception.
-- Records that kvnode cannot use (such as intentions) are skipped and reported (``omissions``).
-- ``access``, ``registry`` and ``queries`` read ACLs, the catalog and prepared queries. ``kvnode.backup``
-  decides which of them a restore stages.
+- An archive is not trusted. Every length is checked against a limit, no name in it is used as a path, it is
+  unpacked into at most one unnamed file, and all of it is validated before the first piece is staged.
+- Every defect raises ``BadArchive`` with an explanation, never another exception.
+- Records that kvnode cannot use, such as intentions, are skipped and reported (``omissions``).
 
-An archive does not hold membership, the cluster's id, terms or votes. ``meta.json`` names members and term,
-as Consul's does, but they are never read back.
+A restore does not change the membership, the cluster ID, terms or votes. ``meta.json`` lists the
+members and the term, as Consul's does, but a restore ignores them.
 """
 
 from kvnode.backup.archive.container import Container, Meta, open_container, write_container

@@ -1,8 +1,9 @@
-"""Access rules in an archive: tokens, policies, roles, auth methods and binding rules, as Consul's records.
+"""Converts ACL tokens, policies, roles, auth methods and binding rules to and from Consul's records.
 
-Consul stores the secret of a token, and kvnode only its hash. So each token is written with its hash, in a
-member that Consul ignores: restored into kvnode, its secret stays valid. For Consul it has a new secret, made
-from the hash: the old one does not work there; whoever manages tokens can read the new one and hand it out.
+Consul stores the secret of a token, but kvnode stores only its hash. The hash is saved in a field that
+Consul ignores, so the secret stays valid after a restore into kvnode. For Consul, the token gets a new
+secret that is derived from the hash. The old secret does not work there, but an operator can read the
+new one and distribute it.
 """
 
 from __future__ import annotations
@@ -73,20 +74,23 @@ _TABLES: Final = (
     b"acl-auth-methods",
 )
 _BOOTSTRAPPED: Final = b"acl-token-bootstrap"
-"""Consul's index of the first token: while there is none, anybody may make one."""
+"""The name of the index at which Consul's ACLs were bootstrapped. Without it, any client may bootstrap."""
 _TIME: Final = Struct(">Bqih")
-"""Go's binary form: version, seconds since the year 1, nanoseconds, minutes from UTC (-1: UTC itself)."""
+"""Go's binary time format: version, seconds since the year 1, nanoseconds, and the offset in minutes
+(-1 for UTC).
+"""
 _YEAR_1: Final = datetime(1, 1, 1, tzinfo=UTC)
 _CONFIG_DEPTH_MAX: Final = 32
 _is_hash: Final = re.compile("[0-9a-f]{64}").fullmatch
 
 
-# --- out -----------------------------------------------------------------------------------
+# --- saving -----------------------------------------------------------------------------------
 
 
 def access_records(view: View) -> Iterator[bytes]:
-    """Yield the records of all access rules; nothing where there are none."""
-    # Lists, since a view allows one walk at a time, and to look up what these refer to is another.
+    """Yield the records of all ACLs, followed by the indexes of their tables."""
+    # A view allows one scan at a time, and resolving links needs another, so these scans are read into
+    # lists.
     for token in list(find_all(view, Token)):
         yield write_record(records.ACL_TOKEN, _token_fields(view, token))
     for policy in find_all(view, Policy):
@@ -130,8 +134,8 @@ def access_records(view: View) -> Iterator[bytes]:
             yield write_record(records.TABLE_INDEX, {b"Key": name, b"Value": index})
     first = read_acl_row(view.get, *BOOTSTRAP)
     if first is not None:
-        made_at = {b"Key": _BOOTSTRAPPED, b"Value": first.modify_index}
-        yield write_record(records.TABLE_INDEX, made_at)
+        bootstrap_index = {b"Key": _BOOTSTRAPPED, b"Value": first.modify_index}
+        yield write_record(records.TABLE_INDEX, bootstrap_index)
 
 
 def _consul_config(config: str) -> object:
@@ -205,7 +209,7 @@ def _go_time(stamp: str) -> bytes:
     return _TIME.pack(1, since.days * 86_400 + since.seconds, since.microseconds * 1000, -1)
 
 
-# --- in ------------------------------------------------------------------------------------
+# --- loading ----------------------------------------------------------------------------------
 
 
 class AclRecord(NamedTuple):
@@ -381,17 +385,17 @@ def _binding_rule(fields: Fields) -> BindingRule:
 
 
 def _variable(fields: Fields, name: bytes) -> str:
-    """Return the name that a templated policy is for."""
+    """Return the ``Name`` variable of a templated policy."""
     variables = fields.get(name) or {}
     if not isinstance(variables, dict):
-        raise BadArchive(f"{name.decode()} of an access rule is not readable")
+        raise BadArchive(f"{name.decode()} of an ACL record is not readable")
     return text(variables, b"Name") or text(variables, b"name")
 
 
 def _maps(fields: Fields, name: bytes) -> list[Fields]:
     found = several(fields, name)
     if not all(isinstance(item, dict) for item in found):
-        raise BadArchive(f"{name.decode()} of an access rule is not readable")
+        raise BadArchive(f"{name.decode()} of an ACL record is not readable")
     return found
 
 
@@ -418,7 +422,11 @@ def _read_grants(fields: Fields) -> Grants:
 
 
 def _read_time(fields: Fields, name: bytes) -> str:
-    """Return a time as it is stored; empty: none. What cannot be read is no time that never comes."""
+    """Convert a Go time to the stored RFC 3339 string; empty if the time is missing or zero.
+
+    Raises:
+        BadArchive: The time is unreadable. Treating it as missing would make a token never expire.
+    """
     packed = raw_bytes(fields, name)
     try:
         if not packed:

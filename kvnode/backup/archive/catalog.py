@@ -50,7 +50,7 @@ from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.view import View
 
 _MEMBER: Final = {EXTRA: {b"Member": True}}
-"""Marks all that is on a member of a kvnode cluster."""
+"""Marks the records of a node that is a member of a kvnode cluster."""
 _OF_AGENT: Final = "it belongs to a Consul agent; register it again through a kvnode agent"
 _is_consul_meta_key: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}").fullmatch
 _CONSUL_META_VALUE_BYTES: Final = 512
@@ -59,7 +59,7 @@ _UNSUPPORTED_CHECKS: Final = (b"GRPC", b"UDP", b"H2PING", b"OSService", b"Script
 """Fields of a check definition that kvnode does not store."""
 
 
-# --- out -----------------------------------------------------------------------------------
+# --- saving -----------------------------------------------------------------------------------
 
 
 def registry_records(view: View, datacenter: str) -> Iterator[bytes]:
@@ -153,7 +153,7 @@ def _check_fields(check: Check) -> Fields:
     }
 
 
-# --- in ------------------------------------------------------------------------------------
+# --- loading ----------------------------------------------------------------------------------
 
 
 class ArchivedNode(NamedTuple):
@@ -375,7 +375,7 @@ def _signed(fields: Fields, name: bytes) -> int:
 def _part(fields: Fields, name: Any) -> Fields:
     found = fields.get(name) or {}
     if not isinstance(found, dict) or any(type(member) is not bytes for member in found):
-        raise BadArchive(f"{name!r:.60} of a registration is no map")
+        raise BadArchive(f"{name!r:.60} of a registration is not a map")
     return found
 
 

@@ -1,7 +1,7 @@
 """The outer layers of an archive: gzip, tar, ``meta.json`` and ``SHA256SUMS``.
 
-The tar is written and read header by header: Python's ``tarfile`` pads files to 10 KiB, which Consul refuses,
-and when reading it accepts much that has no place in an archive.
+The tar is written and read header by header, because Python's ``tarfile`` pads files to 10 KiB, which
+Consul rejects, and because its reader accepts many entry types that an archive must not contain.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ SUMS: Final = "SHA256SUMS"
 META_BYTES_MAX: Final = 1 << 20
 SUMS_BYTES_MAX: Final = 64 << 10
 PADDING_BYTES_MAX: Final = 1 << 20
-"""Zero bytes that are accepted after the end: other programs write some."""
+"""The number of zero bytes that are accepted after the end of the tar, because other tools pad it."""
 READ_BYTES: Final = 256 << 10
 GZIP_LEVEL: Final = 5
 _FILE: Final = "failed to read snapshot file"
@@ -37,36 +37,36 @@ _STAGES: Final = {
     SUMS: f"{_FILE}: failed to read snapshot hashes",
 }
 _INTEGRITY: Final = f"{_FILE}: failed checking integrity of snapshot:"
-"""The messages are Consul's where it has one."""
+"""The error messages match Consul's, where Consul has one."""
 _BLOCK: Final = 512
 _END: Final = bytes(2 * _BLOCK)
 
 
 class Meta(NamedTuple):
-    """What ``meta.json`` says."""
+    """The content of ``meta.json``."""
 
     snapshot_id: str
     """``<term>-<index>-<milliseconds since the epoch>``."""
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     term: int
     servers: tuple[tuple[str, str, bool], ...]
-    """Id, address, whether it votes."""
+    """The ID, the address and the voting right of each member."""
     size: int
-    """Bytes of ``state.bin`` as ``meta.json`` says, not as measured."""
+    """The size of ``state.bin`` in bytes, as stated in ``meta.json``. It is not verified."""
     version: int = 1
 
 
 class Container(NamedTuple):
-    """An archive whose checksums are right."""
+    """An archive whose checksums have been verified."""
 
     meta: Meta
     state: IO[bytes]
     """``state.bin``, read-only. It is decompressed on demand, so the archive must stay open."""
     size: int
-    """Its bytes."""
+    """The actual size of ``state.bin`` in bytes."""
 
 
-# --- out -----------------------------------------------------------------------------------
+# --- writing ----------------------------------------------------------------------------------
 
 
 def write_container(meta: Meta, state: Iterable[bytes]) -> Generator[bytes, None, None]:
@@ -124,7 +124,7 @@ def _encode_meta(meta: Meta) -> bytes:
 def _header(name: str, size: int) -> bytes:
     member = tarfile.TarInfo(name)
     member.size, member.mode = size, 0o600
-    # Above 8 GiB the number does not fit into the old form: GNU's is understood everywhere.
+    # A size of 8 GiB or more does not fit into a USTAR header. The GNU format is widely supported.
     if size < 1 << 33:
         return member.tobuf(tarfile.USTAR_FORMAT)
     return member.tobuf(tarfile.GNU_FORMAT)
@@ -134,7 +134,7 @@ def _padded(data: bytes) -> bytes:
     return data + bytes(-len(data) % _BLOCK)
 
 
-# --- in ------------------------------------------------------------------------------------
+# --- reading ----------------------------------------------------------------------------------
 
 
 def open_container(
@@ -164,7 +164,7 @@ def open_container(
             break
         name, length = _read_header(header)
         if name in digests:
-            raise BadArchive(f'{_FILE}: "{name}" is there twice')
+            raise BadArchive(f'{_FILE}: "{name}" occurs twice')
         stream.stage = _STAGES[name]
         if name == STATE:
             if length > state_bytes_max:
@@ -230,7 +230,7 @@ def _decode_meta(document: bytes) -> Meta:
     try:
         value = json.loads(document)
         if not isinstance(value, dict):
-            raise TypeError("it is no object")  # noqa: TRY301  # one place words it
+            raise TypeError("it is not a JSON object")  # noqa: TRY301  # one place words it
         version = _number(value, "Version")
         if version != 1:
             raise ValueError(f"version {version} is not known")  # noqa: TRY301
@@ -254,12 +254,12 @@ def _decode_meta(document: bytes) -> Meta:
 def _number(value: dict[str, Any], name: str) -> int:
     number = value.get(name, 0)
     if type(number) is not int or not 0 <= number < 1 << 64:
-        raise TypeError(f"{name} is no number")
+        raise TypeError(f"{name} is not an unsigned 64-bit integer")
     return number
 
 
 def _check_gzip(archive: IO[bytes]) -> None:
-    """Refuse a file that is not gzip at all with a message of its own, as Consul does."""
+    """Reject a file that is not in gzip format, with the same message as Consul."""
     start = archive.read(10)
     archive.seek(0)
     why = "" if start.startswith(b"\x1f\x8b\x08") else "gzip: invalid header"
@@ -270,7 +270,7 @@ def _check_gzip(archive: IO[bytes]) -> None:
 
 
 class _Stream:
-    """Decompresses the archive, a bounded part at a time."""
+    """Decompresses the archive in blocks of limited size."""
 
     def __init__(self, archive: IO[bytes]) -> None:
         self._file = gzip.GzipFile(fileobj=archive, mode="rb")
@@ -283,7 +283,7 @@ class _Stream:
         return self._file.tell()
 
     def read(self, size: int) -> bytes:
-        """Return up to ``size`` bytes; none at the end."""
+        """Return up to ``size`` bytes; the result is empty at the end of the archive."""
         try:
             return self._file.read(size)
         except EOFError as error:
@@ -316,7 +316,7 @@ class _Stream:
         while data := self.read(min(READ_BYTES, left + 1)):
             left -= len(data)
             if left < 0 or data.count(0) != len(data):
-                raise BadArchive(f"{_FILE}: there is more after its end")
+                raise BadArchive(f"{_FILE}: unexpected data after the end of the archive")
 
 
 class _StateFile(io.BufferedIOBase):

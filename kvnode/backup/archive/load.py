@@ -56,14 +56,14 @@ from kvnode.store.encoding.validation import INT64_MAX, is_name
 from kvnode.store.snapshot import Row, encode_rows
 
 PIECE_BYTES: Final = 512 << 10
-"""A piece is closed before it is longer; one large value can make it larger."""
+"""The target size of a piece. Only a piece with a single large row exceeds it."""
 KEY_BYTES_MAX: Final = 64 << 10
 VALUE_BYTES_MAX: Final = 8 << 20
-"""The largest that the settings allow: a piece is one log entry, and has to fit into a frame."""
+"""The largest value that the settings allow. A piece is one log entry, and must fit into a frame."""
 _RECORD_OVERHEAD: Final = 1024
 """The memory that a decoded record takes in addition to its size in the archive, in bytes."""
 UNSORTED_KEYS_MAX: Final = 1_000_000
-"""Bound on the names held in memory where keys are not sorted; Consul and kvnode write them sorted."""
+"""The maximum number of keys in an unsorted archive, because their names are sorted in memory."""
 _WANTED: Final = access.KINDS | {
     records.REGISTER,
     records.SESSION,
@@ -121,12 +121,12 @@ def load(state: IO[bytes], index: int = 0) -> Loaded:
 
 
 def _load(state: IO[bytes], index: int) -> Loaded:
-    check = _Check()
+    check = _FirstPass()
     reader = Reader(state, _WANTED)
     check.header(reader.header)
     for record in reader.records():
         check.record(record)
-    places = _sorted_places(state) if check.out_of_order else None
+    positions = _sorted_positions(state) if check.out_of_order else None
     acls, catalog, queries = check.acls.finish(), check.catalog.finish(), check.queries.finish()
     sessions = tuple(check.sessions.values())
     indexed: list[Any] = [*sessions, *acls.records, *queries]
@@ -135,13 +135,13 @@ def _load(state: IO[bytes], index: int) -> Loaded:
     highest = max(1, index, check.highest_index, *(one.modify_index for one in indexed))
     ARCHIVE_INDEX.check(highest)
     return Loaded(
-        partial(_pieces, state, check, places),
+        partial(_pieces, state, check, positions),
         check.keys,
         sessions,
         highest,
         {_name(kind): count for kind, count in sorted(check.skipped.items())},
         check.omissions.all(),
-        check.unheld(),
+        check.count_orphaned_locks(),
         acls,
         catalog,
         queries,
@@ -152,8 +152,8 @@ def _name(kind: int) -> str:
     return records.NAMES.get(kind, f"type {kind}")
 
 
-class _Check:
-    """The first pass."""
+class _FirstPass:
+    """Validates the records in the first pass, and collects everything except the keys."""
 
     def __init__(self) -> None:
         self.sessions: dict[str, Session] = {}
@@ -217,7 +217,7 @@ class _Check:
     def _add_session(self, fields: Fields) -> None:
         session = _session(fields)
         if session.session_id in self.sessions:
-            raise BadArchive(f"the session {session.session_id} is there twice")
+            raise BadArchive(f"the session {session.session_id} occurs twice")
         self.sessions[session.session_id] = session
 
     def _key(self, fields: Fields) -> None:
@@ -228,14 +228,16 @@ class _Check:
             self._holders[holder] += 1
         if self.keys and key <= self._last:
             if key == self._last:
-                raise BadArchive(f"the key {key[1:60]!r} is there twice")
+                raise BadArchive(f"the key {key[1:60]!r} occurs twice")
             self.out_of_order = True
         if self.out_of_order and self.keys >= UNSORTED_KEYS_MAX:
-            raise BadArchive(f"more than {UNSORTED_KEYS_MAX} keys are not in order")
+            raise BadArchive(
+                f"the keys are not in order, and there are more than {UNSORTED_KEYS_MAX}"
+            )
         self._last = key
         self.keys += 1
 
-    def unheld(self) -> int:
+    def count_orphaned_locks(self) -> int:
         """Count the keys that are locked by a session that is not in the archive."""
         return sum(n for holder, n in self._holders.items() if holder not in self.sessions)
 
@@ -250,7 +252,7 @@ def _session(fields: Fields) -> Session:
         ttl_ns = min(max(parse_duration_ns(ttl), 0), _DAY_NS) if ttl else 0
     except ValueError as error:
         raise BadArchive(f"the session {session_id[:60]!r} has a bad TTL: {error}") from error
-    # Before 1.7 there was one list of checks.
+    # Consul before 1.7 has a single list of checks.
     checks = texts(fields, b"NodeChecks") or texts(fields, b"Checks")
     session = Session(
         session_id,
@@ -268,30 +270,33 @@ def _session(fields: Fields) -> Session:
     try:
         check_command(SessionCreate(*session[:9]))
     except BadRequest as error:
-        raise BadArchive(f"the session {session_id[:60]!r} is not sound") from error
+        raise BadArchive(f"the session {session_id[:60]!r} has an invalid field") from error
     if not all(map(is_name, names)):
-        raise BadArchive(f"the session {session_id[:60]!r} names what can have no such name")
+        raise BadArchive(f"the session {session_id[:60]!r} has an invalid node name or check ID")
     return session
 
 
 def _service_check(value: object) -> tuple[str, str]:
     if not isinstance(value, dict):
-        raise BadArchive("a service check of a session is no map")
+        raise BadArchive("a service check of a session is not a map")
     return text(value, b"ID"), text(value, b"Namespace")
 
 
 def _row(fields: Fields, sessions: Mapping[str, Session] | None, newest: int) -> Row:
-    """Encode a key's row; without ``sessions`` only check the key.
+    """Encode the row of a key. If ``sessions`` is None, only validate the key and return an empty
+    record.
 
     Raises:
-        BadArchive: It is not a possible key.
+        BadArchive: A field is invalid or exceeds a limit.
     """
     key, value = raw_bytes(fields, b"Key"), raw_bytes(fields, b"Value")
     if len(key) > KEY_BYTES_MAX:
-        raise BadArchive(f"the key {key[:60]!r}… has {len(key)} bytes, at most {KEY_BYTES_MAX}")
+        raise BadArchive(
+            f"the key {key[:60]!r}… has {len(key)} bytes; the limit is {KEY_BYTES_MAX}"
+        )
     if len(value) > VALUE_BYTES_MAX:
         raise BadArchive(
-            f"the value of {key[:60]!r} has {len(value)} bytes, at most {VALUE_BYTES_MAX}"
+            f"the value of {key[:60]!r} has {len(value)} bytes; the limit is {VALUE_BYTES_MAX}"
         )
     flags, lock_index = number(fields, b"Flags"), number(fields, b"LockIndex")
     modify = min(max(1, number(fields, b"ModifyIndex")), newest)
@@ -314,8 +319,8 @@ def _row(fields: Fields, sessions: Mapping[str, Session] | None, newest: int) ->
 
 def _pieces(
     state: IO[bytes],
-    check: _Check,
-    places: list[tuple[bytes, int, int]] | None,
+    check: _FirstPass,
+    positions: list[tuple[bytes, int, int]] | None,
     newest: int,
     name: bytes = b"",
     value: bytes = b"",
@@ -323,7 +328,7 @@ def _pieces(
 ) -> Iterator[bytes]:
     rows: list[Row] = []
     size = 0
-    keys = _keys(state, check.sessions, places, newest)
+    keys = _keys(state, check.sessions, positions, newest)
     if name:
         fields = {b"Key": name, b"Value": value, b"CreateIndex": newest, b"ModifyIndex": newest}
         keys = _with_key(keys, _row(fields, {}, newest))
@@ -337,13 +342,13 @@ def _pieces(
     yield encode_rows(rows)
 
 
-def _sessions(check: _Check) -> Iterator[Row]:
+def _sessions(check: _FirstPass) -> Iterator[Row]:
     for session_id, session in sorted(check.sessions.items()):
         raw = SESSIONS + session_id.encode("ascii")
         yield raw, encode_session(raw, session)
 
 
-def _delays(check: _Check) -> Iterator[Row]:
+def _delays(check: _FirstPass) -> Iterator[Row]:
     for key, delay_ns in sorted(check.delays.items()):
         raw = DELAYS + key
         yield raw, encode_delay(raw, 1, delay_ns)
@@ -352,11 +357,11 @@ def _delays(check: _Check) -> Iterator[Row]:
 def _keys(
     state: IO[bytes],
     sessions: Mapping[str, Session],
-    places: list[tuple[bytes, int, int]] | None,
+    positions: list[tuple[bytes, int, int]] | None,
     newest: int,
 ) -> Iterator[Row]:
-    if places is not None:
-        for _, at, size in places:
+    if positions is not None:
+        for _, at, size in positions:
             state.seek(at)
             data = state.read(size)
             fields = msgpack.unpackb(data[1:], raw=True, strict_map_key=False)
@@ -369,20 +374,20 @@ def _keys(
 
 
 def _with_key(keys: Iterator[Row], new: Row) -> Iterator[Row]:
-    """Add a key at its place; one of the same name is left out."""
-    is_due = True
+    """Insert ``new`` into the sorted rows, replacing a row with the same key."""
+    is_pending = True
     for row in keys:
-        if is_due and row[0] >= new[0]:
-            is_due = False
+        if is_pending and row[0] >= new[0]:
+            is_pending = False
             yield new
         if row[0] != new[0]:
             yield row
-    if is_due:
+    if is_pending:
         yield new
 
 
-def _sorted_places(state: IO[bytes]) -> list[tuple[bytes, int, int]]:
-    """Return name, place and length of every key's record, by name."""
+def _sorted_positions(state: IO[bytes]) -> list[tuple[bytes, int, int]]:
+    """Return the name, offset and size of every key's record, sorted by name."""
     state.seek(0)
     found = [
         (raw_bytes(record.fields, b"Key"), record.at, record.size)
@@ -392,5 +397,5 @@ def _sorted_places(state: IO[bytes]) -> list[tuple[bytes, int, int]]:
     found.sort()
     for one, other in itertools.pairwise(found):
         if one[0] == other[0]:
-            raise BadArchive(f"the key {one[0][:60]!r} is there twice")
+            raise BadArchive(f"the key {one[0][:60]!r} occurs twice")
     return found

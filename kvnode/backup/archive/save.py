@@ -60,7 +60,7 @@ def state_chunks(view: View, datacenter: str = "dc1") -> Generator[bytes, None, 
 
 
 def _header(view: View) -> Fields:
-    """Return the header's members that only kvnode has: the lock-delays, if there are any."""
+    """Return the header fields that only kvnode has: the lock-delays, if there are any."""
     delays = [[raw[1:], decode_delay(raw, record)[1]] for raw, record in view.rows(DELAYS)]
     return {EXTRA: {b"LockDelays": delays}} if delays else {}
 

@@ -1,7 +1,8 @@
-"""The records of ``state.bin``: a type byte and one msgpack map each, after a header that is a map.
+"""Encodes and decodes ``state.bin``: a header map, then records of one type byte and one msgpack map
+each.
 
-Consul writes the old form of msgpack, without ``bin`` and ``str8``. Both forms are read, the old one is
-written.
+Consul writes the old msgpack format, without ``bin`` and ``str8``. This module reads both formats and
+writes the old one.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ ACL_ROLE: Final = 23
 ACL_BINDING_RULE: Final = 25
 ACL_AUTH_METHOD: Final = 27
 EXTRA: Final = b"Kvnode"
-"""Member of a map for what only kvnode has."""
+"""The field of a record that holds the data that only kvnode has."""
 
 NAMES: Final = {
     0: "Register",
@@ -68,19 +69,19 @@ _MAP_TAGS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 """The first bytes of an array and of a map in msgpack."""
 
 _UNREADABLE: Final = (ValueError, TypeError, msgpack.UnpackException, RecursionError)
-"""What msgpack raises for malformed bytes; a map as the name of a member is a ``TypeError``."""
+"""The exceptions that msgpack raises for malformed input. A map used as a key raises ``TypeError``."""
 
 Fields = dict[Any, Any]
 
 
 class Record(NamedTuple):
-    """One record."""
+    """A record of ``state.bin`` with its position."""
 
     kind: int
     fields: Fields | None
-    """None: it was skipped."""
+    """None if the record was skipped without decoding."""
     at: int
-    """Where it begins, in bytes."""
+    """The offset of the record in bytes."""
     size: int
 
 
@@ -107,7 +108,7 @@ def write_record(kind: int, fields: Fields) -> bytes:
 
 
 def indexes(value: Any) -> Fields:
-    """Return the members that say when something was made and last changed."""
+    """Return the ``CreateIndex`` and ``ModifyIndex`` fields of a record."""
     return {b"CreateIndex": value.create_index, b"ModifyIndex": value.modify_index}
 
 
@@ -228,10 +229,10 @@ def read_indexes(fields: Fields) -> tuple[int, int]:
 
 
 def number(fields: Fields, name: bytes, lo: int = 0, hi: int = (1 << 64) - 1) -> int:
-    """Return a number; 0 where it is missing.
+    """Return an integer field, or 0 if it is missing.
 
     Raises:
-        BadArchive: It is not a number, or out of range.
+        BadArchive: The field is not an integer from ``lo`` to ``hi``.
     """
     value = fields.get(name, 0)
     if type(value) is not int or not lo <= value <= hi:
@@ -240,10 +241,10 @@ def number(fields: Fields, name: bytes, lo: int = 0, hi: int = (1 << 64) - 1) ->
 
 
 def raw_bytes(fields: Fields, name: bytes) -> bytes:
-    """Return bytes; empty where they are nil or missing.
+    """Return a bytes field; empty if it is nil or missing.
 
     Raises:
-        BadArchive: It is something else.
+        BadArchive: The field has another type.
     """
     value = fields.get(name)
     if value is None:
@@ -254,42 +255,44 @@ def raw_bytes(fields: Fields, name: bytes) -> bytes:
 
 
 def text(fields: Fields, name: bytes) -> str:
-    """Return text; invalid UTF-8 is replaced, as in Consul's JSON."""
+    """Return a string field. Invalid UTF-8 is replaced, as in Consul's JSON."""
     return raw_bytes(fields, name).decode("utf-8", "replace")
 
 
 def several(fields: Fields, name: bytes) -> list[Any]:
-    """Return a list; empty where it is nil or missing.
+    """Return a list field; empty if it is nil or missing.
 
     Raises:
-        BadArchive: It is something else.
+        BadArchive: The field has another type.
     """
     value = fields.get(name)
     if value is None:
         return []
     if not isinstance(value, list):
-        raise BadArchive(f"{_shown(name)} of a record is no list")
+        raise BadArchive(f"{_shown(name)} of a record is not a list")
     return value
 
 
 def texts(fields: Fields, name: bytes) -> tuple[str, ...]:
-    """Return a list of texts; see ``text`` and ``several``."""
+    """Return a field that is a list of strings, with invalid UTF-8 replaced; empty if it is nil or
+    missing.
+    """
     found = several(fields, name)
     if not all(type(item) is bytes for item in found):
-        raise BadArchive(f"{_shown(name)} of a record is no list of texts")
+        raise BadArchive(f"{_shown(name)} of a record is not a list of strings")
     return tuple([item.decode("utf-8", "replace") for item in found])
 
 
 def _shown(name: bytes) -> str:
-    """Return a member's name, which may come from the archive, for an explanation."""
+    """Shorten and decode a field name for an error message. The name may come from the archive."""
     return name[:60].decode("utf-8", "replace")
 
 
 def as_json(value: Any) -> str:
-    """Return a value with all that is in it as JSON.
+    """Convert a decoded msgpack value to JSON.
 
     Raises:
-        BadArchive: It holds something that JSON does not have, or is nested too deeply.
+        BadArchive: The value contains a type that JSON does not have, or is nested too deeply.
     """
     try:
         return json.dumps(_plain(value), sort_keys=True)
@@ -345,12 +348,12 @@ def _plain(value: Any) -> Any:
 
 
 def extra(fields: Fields) -> Fields:
-    """Return the members that only kvnode writes.
+    """Return the fields of a record that only kvnode writes.
 
     Raises:
-        BadArchive: They are not a map.
+        BadArchive: The ``Kvnode`` field is not a map.
     """
     found = fields.get(EXTRA, {})
     if not isinstance(found, dict):
-        raise BadArchive("what belongs to kvnode in a record is no map")
+        raise BadArchive("the Kvnode field of a record is not a map")
     return found

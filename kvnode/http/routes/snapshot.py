@@ -1,8 +1,9 @@
-"""``/v1/snapshot``: the whole state as Consul's archive, and back (decision 0009).
+"""``/v1/snapshot``: saves and restores the whole state in Consul's archive format (decision 0009).
 
-A save streams the archive from a view of one moment, so it writes nothing to the data volume. It reads the
-view twice. The first pass measures ``state.bin``, because a tar header states the size before the content,
-and finds encoding errors before the status is sent. A failure during the second pass closes the connection.
+A save streams the archive from a consistent view, so it writes nothing to the data volume. It reads the
+view twice. The first pass measures ``state.bin``, because a tar header states the size before the
+content, and finds encoding errors before the status is sent. A failure during the second pass closes
+the connection.
 
 A restore receives the archive into a temporary file and verifies all of it before it proposes anything.
 """
@@ -61,7 +62,7 @@ _LOG = structlog.get_logger("kvnode.http")
 
 _TYPE: Final = b"Content-Type: application/x-gzip\r\n"
 UNPACKED_FACTOR: Final = 16
-"""An archive may unpack to so many times of what may be sent; text shrinks to a tenth."""
+"""An archive may unpack to this multiple of ``upload_bytes_max``. Text compresses to about a tenth."""
 _RESTORE: Final = (
     Parameter(
         "once",
@@ -105,7 +106,7 @@ class SnapshotRoutes:
         """Return the routes under ``/v1/snapshot``."""
         path = "/v1/snapshot"
         reads = (
-            Parameter("stale", "This node's own state, also without a leader.", FLAG),
+            Parameter("stale", "Save this node's local state, even without a leader.", FLAG),
             CONSISTENT,
             _UNCONFIRMED,
             DC,
@@ -116,19 +117,18 @@ class SnapshotRoutes:
             Route("PUT", path, self.restore, (*_RESTORE, DC), upload=True, needs=ACL_WRITE),
         )
 
-    def _need_leader(self) -> None:
+    def _require_leader(self) -> None:
         if self._replica.status().leader_id is None:
-            raise Refusal(
-                500, "No cluster leader", ErrorCode.NO_LEADER
-            )  # at once, unlike other routes
+            # Other routes wait for a leader.
+            raise Refusal(500, "No cluster leader", ErrorCode.NO_LEADER)
 
     # -- saving ---------------------------------------------------------------------------------
 
     async def save(self, request: Request) -> Stream:
-        """Save the whole state as Consul's archive."""
+        """Save the whole state as an archive in Consul's format."""
         options = request.options.judged()
         if options.consistency is not Consistency.STALE:
-            self._need_leader()
+            self._require_leader()
         chunks = self._archive(request, options)
         # Only a generator that has started releases its view when it is closed.
         head = await anext(chunks)
@@ -163,18 +163,18 @@ class SnapshotRoutes:
         await wait_for(self._backup_time.record)
         return Response(200, VARY)
 
-    def _judge_again(self, request: Request) -> None:
-        """Judge by the rules of this moment: this node may have known older ones before.
+    def _authorize_again(self, request: Request) -> None:
+        """Authorize the request again, because this node's ACLs may have been stale when it arrived.
 
         Raises:
-            PermissionDenied: They do not allow it.
+            PermissionDenied: The current ACLs deny the request.
         """
         judge(request.store(), ACL_WRITE(request, self._replica.store))
 
     async def _open_view(
         self, request: Request, consistency: Consistency
     ) -> tuple[ReadView, View, Engine]:
-        """Wait until the store may be read, and open a view in that very moment (RC-35)."""
+        """Wait until the read is confirmed, and open a view in the same callback (RC-35)."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[tuple[ReadView, View, Engine]] = loop.create_future()
         store = self._replica.store
@@ -186,7 +186,7 @@ class SnapshotRoutes:
                 future.set_exception(error or NotNow())
                 return
             try:
-                self._judge_again(request)
+                self._authorize_again(request)
                 future.set_result((fresh, store.view(), store.engine))
             except KvnodeError as problem:
                 future.set_exception(problem)
@@ -225,19 +225,19 @@ class SnapshotRoutes:
     async def restore(self, request: Request) -> Response:
         """Replace the state of the cluster with the content of an archive."""
         options = _restore_options(request.options.judged())
-        self._need_leader()
+        self._require_leader()
         upload = request.upload
-        assert upload is not None, "the route asks for it"
+        assert upload is not None, "the route has upload=True"
         if self._restoring:
             raise Overloaded("another restore is in progress on this node")
         self._restoring = True
         try:
             state = await asyncio.to_thread(open_spool, self._settings.spool_dir)
             try:
-                loaded = await self._check(upload, state)
+                loaded = await self._load_archive(upload, state)
                 if self._settings.acl_enabled:
                     await catch_up(self._replica)
-                    self._judge_again(request)
+                    self._authorize_again(request)
                 report = await restore(self._replica, loaded, options)
                 return _restored(report, with_body="report" in request.options.values)
             finally:
@@ -254,14 +254,14 @@ class SnapshotRoutes:
         finally:
             self._restoring = False
 
-    async def _check(self, upload: Upload, state: IO[bytes]) -> Loaded:
+    async def _load_archive(self, upload: Upload, state: IO[bytes]) -> Loaded:
         limit = self._settings.upload_bytes_max * UNPACKED_FACTOR
         is_stored_once = self._replica.store.level() >= COMPLETE_LEVEL
         stop = threading.Event()
 
         def checkpoint(size: int) -> None:
             if stop.is_set():
-                raise NotNow("the client hung up")
+                raise NotNow("the client disconnected")
             if size:
                 leave_room(self._settings, size, "unpacked snapshot")
 
@@ -292,7 +292,7 @@ def _restore_options(options: Options) -> RestoreOptions:
 
 
 def _restored(report: RestoreReport, *, with_body: bool) -> Response:
-    """Build the response to a restore. Consul's has no body, and released clients insist on that."""
+    """Build the response to a restore. Consul's has no body, and released clients require that."""
     skipped = sum(one.count for one in report.skipped)
     head = b"X-Kvnode-Index: %d\r\nX-Kvnode-Skipped: %d\r\n" % (report.index, skipped)
     if not with_body:
@@ -311,7 +311,9 @@ def _restored(report: RestoreReport, *, with_body: bool) -> Response:
 
 
 async def _in_thread(work: Callable[[], T], stop: threading.Event) -> T:
-    """Run something long in a thread, to its end: files it uses are closed only afterwards."""
+    """Run ``work`` in a thread. On cancellation, set ``stop`` and wait, because it still uses open
+    files.
+    """
     task = asyncio.ensure_future(asyncio.to_thread(work))
     try:
         return await asyncio.shield(task)
@@ -319,5 +321,5 @@ async def _in_thread(work: Callable[[], T], stop: threading.Event) -> T:
         stop.set()
         await asyncio.wait((task,))
         if not task.cancelled():
-            task.exception()  # it was told to stop, and nobody wants to hear how it did
+            task.exception()  # retrieve the error of the cancelled work, so that it is not logged
         raise

@@ -1,8 +1,8 @@
-"""Request bodies that are too large for memory: spooled to a temporary file, chunk by chunk.
+"""Spools request bodies that are too large for memory to a temporary file.
 
-The file has no name, so nothing is left of it when the process dies. It lies on the data volume when the
-agent says so (``spool_dir``): a pod's root file system is read-only. There it must not use up the last
-space, which the log needs: free space is looked at before every piece.
+The file is unnamed, so it disappears when the process dies. The agent puts it on the data volume
+(``spool_dir``), because a pod's root file system is read-only. Free space is checked before every
+write, so that an upload does not use the reserve that the log needs.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 PIECE_BYTES = 1 << 20
-"""Gathered in memory before it is written."""
+"""This many bytes are buffered in memory before each write."""
 
 
 class Uploads:
-    """Receives such bodies, a few at a time."""
+    """Receives large request bodies, at most ``uploads_max`` at a time."""
 
     def __init__(self, settings: HttpSettings, gate: Gate) -> None:
         self._settings = settings
@@ -41,7 +41,9 @@ class Uploads:
         """Receive the body into a file, which is closed at the end of the block.
 
         Raises:
-            Refusal, Overloaded, DiskNearlyFull: It was not received.
+            Refusal: The body is too large, malformed or too slow.
+            Overloaded: Too many uploads are in progress.
+            DiskNearlyFull: The body does not fit on the volume.
         """
         settings = self._settings
         length = request.content_length
@@ -62,47 +64,47 @@ class Uploads:
             self._open -= 1
 
     async def _fill(self, request: web.BaseRequest, file: IO[bytes]) -> int:
-        """Return how many bytes there were."""
+        """Copy the body into ``file``, and return its size in bytes."""
         limit = self._settings.upload_bytes_max
         gate = self._gate
         size = 0
         pieces: list[bytes] = []
-        gathered = 0
+        buffered = 0
         try:
             with receiving("changed"):
                 while chunk := await self._next(request):
                     size += len(chunk)
-                    gathered += len(chunk)
+                    buffered += len(chunk)
                     gate.body_bytes += len(chunk)
                     if size > limit:
                         raise errors.too_large(None, limit, "upload_bytes_max")
                     pieces.append(chunk)
-                    if gathered >= PIECE_BYTES:
+                    if buffered >= PIECE_BYTES:
                         await _spooled(self._write, file, b"".join(pieces))
-                        gate.body_bytes -= gathered
-                        pieces, gathered = [], 0
+                        gate.body_bytes -= buffered
+                        pieces, buffered = [], 0
                 await _spooled(self._write, file, b"".join(pieces))
                 file.seek(0)
         finally:
-            gate.body_bytes -= gathered
+            gate.body_bytes -= buffered
         return size
 
     async def _next(self, request: web.BaseRequest) -> bytes:
-        """Return some bytes; a body may be long, but must not stop coming."""
+        """Return the next bytes of the body. The timeout applies to each read, not to the whole body."""
         async with asyncio.timeout(self._settings.receive_timeout_s):
             return await request.content.readany()
 
     def _write(self, file: IO[bytes], piece: bytes) -> None:
-        """Append. Blocks, so it runs in a thread."""
+        """Check the free space and append ``piece``. This blocks, so it runs in a thread."""
         leave_room(self._settings, len(piece), "upload")
         file.write(piece)
 
 
 async def _spooled(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Work on the spool in a thread.
+    """Run a file operation in a thread.
 
     Raises:
-        DiskNearlyFull: It failed.
+        DiskNearlyFull: Space is missing, or the operation raised any ``OSError``.
     """
     try:
         return await asyncio.to_thread(work, *args, **kwargs)
@@ -114,7 +116,7 @@ async def _spooled(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T
 
 @contextmanager
 def receiving(what: str) -> Iterator[None]:
-    """Refuse a request whose body stops coming, or is none; ``what`` was not done then."""
+    """Turn a stalled or malformed body into an error response that ends with "nothing was ``what``"."""
     try:
         yield
     except TimeoutError as error:
@@ -125,7 +127,7 @@ def receiving(what: str) -> Iterator[None]:
 
 
 async def go_on(request: web.BaseRequest) -> None:
-    """Tell a client that asked first to go on and send the body."""
+    """Send ``100 Continue`` if the client waits for it before sending the body."""
     if request.headers.get("Expect", "").lower() == "100-continue":
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request.writer.output_size = 0  # as aiohttp's own handler does

@@ -1,7 +1,8 @@
-"""What a node makes of its disk at start, before it says anything to anybody.
+"""Reconciles the log, the store and a received snapshot at startup, before the node contacts its peers.
 
-The store may lag behind the log, never lead it (RC-10). A received snapshot that was complete on disk
-when the node stopped is loaded again from its beginning: its file is the commit point (RC-37).
+The store may lag behind the log, but is never ahead of it (RC-10). A received snapshot that was
+complete on disk when the node stopped is loaded again from the beginning, because its file is the
+commit point (RC-37).
 """
 
 from __future__ import annotations
@@ -17,23 +18,23 @@ from kvnode.store.store import Store
 
 
 class Recovery(NamedTuple):
-    """A consistent start."""
+    """The consistent state from which a node starts."""
 
     hard_state: HardState
     base: LogBase
     entries: list[Entry]
     store: Store
     pending_snapshot: bool
-    """A finished snapshot is to be discarded once everything queued on the journal is durable."""
+    """Whether a complete snapshot file must be deleted once all queued journal writes are durable."""
 
 
 def recover(
     recovered: Recovered, journal: Journal, engines: EngineFactory, snapshots: SnapshotStore
 ) -> Recovery:
-    """Bring log, store and a left-over snapshot together. Slow work; runs before the loop matters.
+    """Open the store, and finish installing a snapshot if one is left. This blocks, possibly for long.
 
     Raises:
-        CorruptLog: Store and log do not fit together: something that was synced is gone.
+        CorruptLog: The store and the log do not match, because synced data was lost.
     """
     hard_state, base, entries = recovered
     engine = engines.open_current()
@@ -45,12 +46,12 @@ def recover(
             old.close()
         if hard_state.term < meta.last.term:
             hard_state = HardState(meta.last.term, None)
-            journal.save(hard_state, (), _queued)
+            journal.save(hard_state, (), _ignore_result)
         position = meta.last.index - base.last.index - 1
         held = position < 0 or (position < len(entries) and entries[position].id == meta.last)
         if meta.last.index > base.last.index and not held:
             base, entries = LogBase(meta.last, meta.membership), []
-            journal.reset(base, _queued)
+            journal.reset(base, _ignore_result)
     store = Store(engine)
     _check(store, base, entries)
     return Recovery(hard_state, base, entries, store, complete is not None)
@@ -59,7 +60,7 @@ def recover(
 def load_snapshot(engines: EngineFactory, snapshots: SnapshotStore, handle: str) -> Engine:
     """Load a received snapshot into the next generation of the engine and make it current.
 
-    The caller closes the engine of the former generation, once nobody reads it any more.
+    The caller closes the previous engine once it has no readers.
     """
     fresh = engines.create_next()
     load(fresh, snapshots.read(handle))
@@ -74,14 +75,14 @@ def _check(store: Store, base: LogBase, entries: list[Entry]) -> None:
     if applied < base.last.index:
         raise CorruptLog(
             f"the store has applied {applied}, but the log begins only after {base.last.index}: "
-            "the store lost data that had been synced; set this node's data aside and let it rejoin"
+            "the store lost data that had been synced; move this node's data away and let it rejoin"
         )
     if applied > last:
         raise CorruptLog(
             f"the store has applied {applied}, but the log ends at {last}: "
-            "the log lost entries that had been synced; set this node's data aside and let it rejoin"
+            "the log lost entries that had been synced; move this node's data away and let it rejoin"
         )
 
 
-def _queued(_error: object) -> None:
-    """The journal reports a failure to every later call as well."""
+def _ignore_result(_error: object) -> None:
+    """Ignore the result of a journal write. After a failure, every later write reports the error too."""

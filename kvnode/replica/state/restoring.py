@@ -285,7 +285,7 @@ def await_prepared(
     wait_s: float,
     done: Done[None],
 ) -> None:
-    """See ``ReplicaFacade.await_restore_prepared``; ``here`` answers for this node."""
+    """See ``ReplicaFacade.await_restore_prepared``; ``here`` waits for this node."""
     raft = node.raft
     peers = [
         peer
@@ -294,7 +294,7 @@ def await_prepared(
     ]
     missing = {raft.id, *peers}
 
-    def answered(voter: NodeId, full: object = None, _error: KvnodeError | None = None) -> None:
+    def on_response(voter: NodeId, full: object = None, _error: KvnodeError | None = None) -> None:
         if voter not in missing:
             return
         missing.remove(voter)
@@ -305,7 +305,7 @@ def await_prepared(
         elif not missing:
             done(None, None)
 
-    node.scheduler.call_later(wait_s, partial(answered, raft.id))
-    here(partial(answered, raft.id))
+    node.scheduler.call_later(wait_s, partial(on_response, raft.id))
+    here(partial(on_response, raft.id))
     for peer in peers:
-        node.transport.request(peer, "restore_prepared", None, wait_s, partial(answered, peer))
+        node.transport.request(peer, "restore_prepared", None, wait_s, partial(on_response, peer))

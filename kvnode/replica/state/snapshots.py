@@ -1,7 +1,7 @@
-"""Snapshots between nodes: the leader's stream out, the follower's stream in (thesis §5.1, RC-36 to RC-41).
+"""Sends and receives Raft snapshots between nodes (thesis §5.1, RC-36 to RC-41).
 
-One stream each way at a time. Chunks are read, written, checked and loaded on the worker; the loop
-only passes them on, so that heartbeats go on meanwhile.
+A node sends at most one stream and receives at most one at a time. The worker thread reads, writes,
+verifies and loads the chunks. The event loop only forwards them, so heartbeats continue.
 """
 
 from __future__ import annotations
@@ -17,44 +17,44 @@ from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.recovery import load_snapshot
 from kvnode.store.engine import Engine, EngineFactory
 
-Answer = Callable[[KvnodeError | None], None]
+ErrorCallback = Callable[[KvnodeError | None], None]
 
 
 class SnapshotSender:
-    """The leader's side."""
+    """Streams the leader's store to a follower that is behind the log."""
 
     def __init__(self, node: Node, applier: Applier) -> None:
-        """Idle."""
+        """Start with no stream in progress."""
         self._node = node
         self._applier = applier
         self.busy_with: NodeId | None = None
         self._held_index = Index(0)
         self._held_since = 0.0
         self._not_before: dict[NodeId, float] = {}
-        """When a follower that refused a stream, or broke it off, may get the next one."""
+        """The earliest time of the next stream, for each follower whose last one was rejected or failed."""
 
     def hold_index(self, now: float) -> Index | None:
-        """The log must keep everything after this index for the stream under way (RC-39)."""
+        """Return the index after which the log must be retained for the current stream, if any (RC-39)."""
         hold_s = self._node.settings.snapshot_hold_s
         if self.busy_with is None or now - self._held_since > hold_s:
             return None
         return self._held_index
 
     def start(self, message: InstallSnapshot) -> None:
-        """The core wants a follower to get a snapshot: stream the store as it is now."""
+        """Stream the current store to the follower that the Raft core named, or postpone the stream."""
         node = self._node
         follower = message.to
         now = node.scheduler.time()
-        # One at a time. And a leader whose own store is just being replaced has none to send: its log
-        # begins after what the store holds.
+        # Only one stream runs at a time. A leader whose store is being replaced has no snapshot to
+        # send, because its log may begin after the store's applied index.
         if (
             self.busy_with is not None
             or self._applier.is_replacing_store
             or now < self._not_before.get(follower, now)
         ):
-            # The core does not ask again before it hears of this one.
+            # The core does not request another snapshot until this one is reported as failed.
             pause = max(node.settings.snapshot_pause_s, self._not_before.get(follower, now) - now)
-            node.scheduler.call_later(pause, self._put_off, follower, message.term)
+            node.scheduler.call_later(pause, self._report_postponed, follower, message.term)
             return
         raft = node.raft
         applied = Index(node.store.applied_index)
@@ -71,8 +71,8 @@ class SnapshotSender:
 
         def next_chunk(done: Done[bytes]) -> None:
             if node.stopped or not node.is_leader or raft.term != message.term:
-                # Nobody needs it from us any more, and it keeps the next leader's stream out.
-                lost = PeerUnreachable("this node does not lead any more", took_effect="no")
+                # The stream is useless now, and it would block the next leader's.
+                lost = PeerUnreachable("this node is no longer the leader", took_effect="no")
                 node.scheduler.call_soon(done, None, lost)
                 return
             if node.store.engine is not engine or self._applier.rebuilding:
@@ -90,7 +90,7 @@ class SnapshotSender:
             if error is not None:
                 self._not_before[follower] = now + node.settings.snapshot_pause_s
                 if isinstance(error, MustStop):
-                    node.fail(error)  # our own store could not be read
+                    node.fail(error)  # the local store could not be read
                     return
             fields = {
                 "term": raft.term,
@@ -103,19 +103,19 @@ class SnapshotSender:
 
         node.transport.send_snapshot(follower, message.term, meta, next_chunk, ended)
 
-    def _put_off(self, follower: NodeId, term: Term) -> None:
+    def _report_postponed(self, follower: NodeId, term: Term) -> None:
         node = self._node
         if not node.stopped and node.raft.term == term and self.busy_with != follower:
             self._report(follower, None)
 
     def _report(self, follower: NodeId, reached: Index | None) -> None:
-        """Tell the core how a stream ended: the index that the follower has now, or None."""
+        """Report the end of a stream to the core: the follower's new index, or None after a failure."""
         self._node.raft.report_snapshot(follower, reached)
         self._node.wake()
 
 
 class SnapshotReceiver:
-    """The follower's side: receive into a file, hand it to the core, load it."""
+    """Receives a snapshot into a file, passes it to the Raft core, and loads it into a new engine."""
 
     def __init__(
         self,
@@ -127,14 +127,15 @@ class SnapshotReceiver:
         step: Callable[[InstallSnapshot], None],
         loaded: Callable[[], None],
     ) -> None:
-        """Start with nothing under way.
+        """Start with no stream in progress.
 
         Args:
-            node: Whose store is replaced.
-            applier: Pauses meanwhile.
-            engines: Makes the engine for the new state.
-            snapshots: Where the stream is written to.
-            step: Gives the core the message of a snapshot that is whole, and lets it decide at once.
+            node: The node whose store is replaced.
+            applier: It pauses while a snapshot is loaded.
+            engines: Creates the engine for the new state.
+            snapshots: Stores the received stream.
+            step: Passes the message for a complete snapshot to the core, which decides before it
+                returns.
             loaded: Called when the store has the new state.
         """
         self._node = node
@@ -147,14 +148,14 @@ class SnapshotReceiver:
         self._sender: Hello | None = None
         self._term = Term(0)
         self._meta: SnapshotMeta | None = None
-        self._accepted: Answer | None = None
+        self._accepted: ErrorCallback | None = None
         self._received_bytes = 0
 
     @property
     def progress(self) -> str:
-        """What is being done for this node's data, for an operator; empty: nothing."""
+        """A progress message for operators; empty if no snapshot is being received or loaded."""
         if self._applier.loading:
-            return f"loading the data that were copied ({self._received_bytes >> 20} MiB)"
+            return f"loading the copied data ({self._received_bytes >> 20} MiB)"
         if self._writer is not None and self._sender is not None:
             return (
                 f"copying the data of {self._sender.name}: {self._received_bytes >> 20} MiB so far"
@@ -162,7 +163,9 @@ class SnapshotReceiver:
         return ""
 
     def begin(self, sender: Hello, term: int, meta: SnapshotMeta) -> bool:
-        """Take a stream, if it could be of use and none is under way, or only an older leader's."""
+        """Return whether a stream is accepted. It must be ahead of the log; a newer term replaces a
+        stream.
+        """
         node = self._node
         if self._applier.is_replacing_store or term < node.raft.term:
             return False
@@ -180,9 +183,9 @@ class SnapshotReceiver:
         )
         return True
 
-    def chunk(self, sender: Hello, chunk: bytes, done: Answer) -> None:
+    def chunk(self, sender: Hello, chunk: bytes, done: ErrorCallback) -> None:
         """Store one chunk. An error ends the stream."""
-        writer = self._of(sender)
+        writer = self._writer_for(sender)
         if writer is None:
             done(PeerUnreachable("no snapshot of this sender is being received"))
         elif self._node.raft.term > self._term:
@@ -191,16 +194,16 @@ class SnapshotReceiver:
             self._received_bytes += len(chunk)
             self._submit(lambda: writer.write(chunk), done)
 
-    def end(self, sender: Hello, ok: bool, done: Answer) -> None:
-        """The stream is complete, or broke off."""
-        writer = self._of(sender)
+    def end(self, sender: Hello, ok: bool, done: ErrorCallback) -> None:
+        """Commit a complete stream, or discard it if ``ok`` is false."""
+        writer = self._writer_for(sender)
         if writer is None:
             done(PeerUnreachable("no snapshot of this sender is being received"))
             return
         self._writer = None
         if self._applier.rebuilding:
-            # Two states would be put in the store's place. The leader begins again, if it must.
-            busy = PeerUnreachable("a restore is being carried out")
+            # Two states must not replace the store concurrently. The leader retries if necessary.
+            busy = PeerUnreachable("a restore is in progress")
             self._submit(writer.abort, lambda error: done(error or busy))
         elif ok:
             self._applier.loading = True
@@ -208,14 +211,14 @@ class SnapshotReceiver:
         else:
             self._submit(writer.abort, done)
 
-    def _of(self, sender: Hello) -> _LazyWriter | None:
-        """The writer, unless it is another sender's by now."""
+    def _writer_for(self, sender: Hello) -> _LazyWriter | None:
+        """Return the writer if the current stream is from ``sender``."""
         known = self._sender
         return self._writer if known is not None and known.node_id == sender.node_id else None
 
-    def _submit(self, job: Callable[[], None], done: Answer) -> None:
+    def _submit(self, job: Callable[[], None], done: ErrorCallback) -> None:
         def finished(_value: None, error: KvnodeError | None) -> None:
-            # A snapshot that does not fit harms nothing else: it is dropped, the node goes on (RC-70).
+            # A snapshot that does not fit is dropped, and the node keeps running (RC-70).
             if isinstance(error, MustStop) and not isinstance(error, DiskFull):
                 self._node.fail(error)
             if not self._node.stopped:
@@ -223,17 +226,19 @@ class SnapshotReceiver:
 
         self._node.worker.submit(job, finished)
 
-    def _committed(self, writer: _LazyWriter, error: KvnodeError | None, done: Answer) -> None:
+    def _committed(
+        self, writer: _LazyWriter, error: KvnodeError | None, done: ErrorCallback
+    ) -> None:
         if error is None:
             self._complete(done)
             return
-        # Whatever is there of it goes; only then may the next one come.
+        # Delete the partial file before another stream is accepted.
         self._submit(writer.abort, lambda _error: None)
         self._discard()
         done(error)
 
-    def _complete(self, done: Answer) -> None:
-        """All of it is durable: the core decides whether to take it."""
+    def _complete(self, done: ErrorCallback) -> None:
+        """Pass the durable snapshot to the core, which decides whether to install it."""
         node, sender, meta = self._node, self._sender, self._meta
         assert sender is not None, "begun"
         assert meta is not None, "begun"
@@ -243,13 +248,15 @@ class SnapshotReceiver:
         if node.stopped:
             return
         if self._accepted is not None:
-            # The core had it already, or the term has passed: nothing to load.
+            # The core already has these entries, or the term has ended, so there is nothing to load.
             self._accepted = None
             self._discard()
             done(None)
 
     def accepted(self, meta: SnapshotMeta) -> None:
-        """The core took it: load it into a fresh engine. Its log reset is queued on the journal."""
+        """Load the snapshot that the core accepted. The reset of the log is already queued on the
+        journal.
+        """
         node = self._node
         done, self._accepted = self._accepted, None
         if done is not None:
@@ -275,11 +282,11 @@ class SnapshotReceiver:
             return
         self._store_loaded()
         node.trace("snapshot_loaded", {"term": meta.last.term, "index": meta.last.index})
-        # The log's reset was queued before: once an empty save behind it is through, both are durable.
+        # The reset of the log was queued earlier, so it is durable when a later empty save completes.
         self.discard_loaded()
 
     def discard_loaded(self) -> None:
-        """The store has a snapshot's state: drop its file once the log's reset is durable too."""
+        """Delete the file of a loaded snapshot as soon as the reset of the log is durable too."""
 
         def settled(error: KvnodeError | None) -> None:
             if error is not None:
@@ -301,7 +308,7 @@ class SnapshotReceiver:
 
 
 class _LazyWriter:
-    """A writer that is opened by its first job, on the worker: opening is slow too."""
+    """A snapshot writer that opens its file on first use, on the worker thread, because opening blocks."""
 
     def __init__(self, begin: Callable[[], SnapshotWriter]) -> None:
         self._begin = begin

@@ -1,16 +1,21 @@
 """Replaces the state with the content of an archive, at one index (decision 0009).
 
-The content goes through the log in *pieces*, which are *staged* in a table that no read uses. One final entry
-switches to it. Nothing has changed before that entry and everything has after it, on every node, whichever
-leaders and processes fail in between.
+The content goes through the log in *pieces*, which are *staged* in a table that no read uses. One final
+entry switches to it. On every node, nothing has changed before that entry and everything has after it,
+regardless of crashes and leader changes.
 
-The final entry may write a million rows, so it is not applied like other entries. A worker thread builds a
-new engine from the staged rows (``Rebuild``), mostly while pieces are still arriving. The replica then makes
-that engine current in one durable step and passes it to ``Store.replace``. A crash before that step leaves
-the old engine, and the entry is applied again.
+The final entry may write a million rows, so it is not applied like other entries. A worker thread
+builds a new engine from the staged rows (``Rebuild``), mostly while pieces are still arriving. The
+replica then makes that engine current in one durable step and passes it to ``Store.replace``. A crash
+before that step leaves the old engine, and the entry is applied again.
+
+A key is *settled* if the restore stores it unchanged: it has no lock, no TTL and no index that must be
+lowered. A node that is short of disk space *defers* the settled keys. They stay in the pieces until
+after the switch, and ``move_keys`` moves them before the store uses the new engine.
 
 Pieces hold rows of the tables in ``ORDER``, each table in byte order. Derived tables are computed here.
-Cluster parameters, events and idempotency keys are never replaced, and the history of keys starts again.
+Cluster parameters, events and idempotency keys are never replaced, and the history of keys starts
+again.
 
 There are two kinds of restore:
 
@@ -18,9 +23,10 @@ There are two kinds of restore:
   prepared queries and optionally the ACLs (``restore_catalog``). Records keep their indexes, and the data
   index continues above the index in the header.
 - Without a header, only sessions, lock-delays and keys are replaced. The data index continues as before, and
-  an index of the archive that is higher is lowered to the index of the restore.
+  a higher index of the archive is lowered to the index of the restore.
 
-The index of a read is never below that of the last restore (``Store.restored_index``), so all watchers wake.
+The index of a read is never below that of the last restore (``Store.restored_index``), so all watchers
+wake.
 """
 
 from __future__ import annotations
@@ -89,16 +95,16 @@ from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.snapshot import Batches, check_empty, read_chunk
 
 DONE_KEY: Final = RESTORE + b"\0"
-"""Which restore was the last one, and at which index."""
+"""The raw key of the ``Note`` with the ID and the index of the last restore."""
 HEAD_KEY: Final = RESTORE + b"\1"
-"""Which restore is being staged, and how many pieces there are."""
+"""The raw key of the ``Note`` with the ID and the piece count of the restore that is being staged."""
 PIECES: Final = RESTORE + b"\2"
-"""Table of pieces: this + number as 8 big-endian bytes -> the piece."""
+"""The prefix of the staged pieces. The piece number follows as 8 big-endian bytes."""
 PIECES_END: Final = RESTORE + b"\3"
 """The first raw key after the pieces."""
 _NUMBER: Final = Struct(">Q")
 _NOTE: Final = Struct("<B36sQ")
-"""Version, id, number."""
+"""The layout of a ``Note``: version, restore ID and number."""
 _VERSION: Final = 1
 HEADER_KEY: Final = RESTORE + b"\3"
 """Raw key of the first staged row of a complete restore. The row exists only inside the first piece."""
@@ -109,7 +115,7 @@ MOVE_KEY: Final = RESTORE + b"\4"
 _MOVE_VERSION: Final = 1
 _MOVE: Final = NumbersRecord("QQ", _MOVE_VERSION, "the progress of a restore")
 LEVELS: Final = {"HEADER_KEY": 2, "_HEADER_VERSION": 2, "MOVE_KEY": 2, "_MOVE_VERSION": 2}
-"""See ``kvnode.feature_levels``."""
+"""The feature level that introduced each format; see ``kvnode.feature_levels``."""
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
 ORDER: Final = (RESTORE, *_MERGED, SESSIONS, DELAYS, KV)
@@ -128,17 +134,17 @@ def header_row(highest_index: int) -> Row:
 
 
 class Note(NamedTuple):
-    """A restore, and its index or its number of pieces."""
+    """A restore's ID, with its index (``DONE_KEY``) or its number of staged pieces (``HEAD_KEY``)."""
 
     restore_id: str
     number: int
 
 
 def read_note(get: Callable[[bytes], bytes | None], raw: bytes) -> Note | None:
-    """Read ``DONE_KEY`` or ``HEAD_KEY``; None: there is none.
+    """Read the record at ``DONE_KEY`` or ``HEAD_KEY``; return None if it does not exist.
 
     Raises:
-        CorruptLog: The record is of no known form.
+        CorruptLog: The record has an unknown format.
     """
     record = get(raw)
     if record is None:
@@ -146,7 +152,7 @@ def read_note(get: Callable[[bytes], bytes | None], raw: bytes) -> Note | None:
     try:
         version, restore_id, number = _NOTE.unpack(record)
         if version != _VERSION:
-            raise CorruptLog(f"the record {raw!r} of a restore is of version {version}")
+            raise CorruptLog(f"the record {raw!r} of a restore has the unknown version {version}")
         return Note(restore_id.decode("ascii"), number)
     except (StructError, UnicodeDecodeError) as error:
         raise CorruptLog(f"the record {raw!r} of a restore is not readable") from error
@@ -161,26 +167,26 @@ def encode_note(restore_id: str, number: int) -> bytes:
 
 
 class RestorePiece(NamedTuple):
-    """Stage one piece of what is to replace everything; see ``restore``.
+    """Stage one piece of a restore. Piece 0 begins a restore, and drops the pieces of any other.
 
-    Result: True, also when it is there already; False when another restore began meanwhile. The number 0
-    begins one, and with it every other staging ends.
+    Result: True, also if the piece is already staged. False if another restore began meanwhile, or if
+    an earlier piece is missing.
     """
 
     restore_id: SessionId
     number: int
-    """0 for the first; without gaps."""
+    """Counts from 0, without gaps."""
     data: bytes
-    """A chunk as ``snapshot.encode_rows`` makes it."""
+    """Rows encoded by ``snapshot.encode_rows``."""
 
 
 @applies(RestorePiece, 70)
 def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
-    """Keep one piece; see ``RestorePiece``."""
+    """Apply a ``RestorePiece``."""
     restore_id, number, data = command
     head = read_note(batch.get, HEAD_KEY)
     if number == 0 and (head is None or head.restore_id != restore_id):
-        _forget(batch, head)
+        _delete_pieces(batch, head)
         head = Note(restore_id, 0)
     if head is None or head.restore_id != restore_id or number > head.number:
         return Result(False, index)
@@ -220,9 +226,11 @@ def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
         return Result(done is not None and done.restore_id == command.restore_id, index)
     refused = _failed_condition(batch.get, batch.count, command)
     if refused is None:
-        raise InvariantBroken(f"entry {index} ends a restore: it cannot be applied like others")
+        raise InvariantBroken(
+            f"entry {index} finishes a restore, so it cannot be applied in a batch"
+        )
     if refused.reason != RULES_CHANGED:
-        _forget(batch, head)
+        _delete_pieces(batch, head)
     return Result(refused, index)
 
 
@@ -243,21 +251,21 @@ def _failed_condition(
 
 
 class RestoreDrop(NamedTuple):
-    """Give a staging up. Result: True, also when there is none."""
+    """Abandon a restore and delete its pieces. Result: True, also if nothing is staged."""
 
     restore_id: SessionId
 
 
 @applies(RestoreDrop, 72)
 def drop(batch: Batch, index: int, command: RestoreDrop) -> Result:
-    """Give a staging up; see ``RestoreDrop``."""
+    """Apply a ``RestoreDrop``."""
     head = read_note(batch.get, HEAD_KEY)
     if head is not None and head.restore_id == command.restore_id:
-        _forget(batch, head)
+        _delete_pieces(batch, head)
     return Result(True, index)
 
 
-def _forget(batch: Batch, head: Note | None) -> None:
+def _delete_pieces(batch: Batch, head: Note | None) -> None:
     if head is not None:
         for number in range(head.number):
             batch.overlay[PIECES + _NUMBER.pack(number)] = None
@@ -265,32 +273,32 @@ def _forget(batch: Batch, head: Note | None) -> None:
         batch.changes.append(StagingChange(True))
 
 
-# --- the fresh engine ------------------------------------------------------------------------
+# --- building the new engine ------------------------------------------------------------------
 
 
-class Unsound(Exception):  # it ends a walk, and never leaves this module
-    """What was staged contradicts itself. Every node finds the same."""
+class _Inconsistent(Exception):  # a control-flow exception that never leaves this module
+    """The staged rows are inconsistent. Every node reaches the same conclusion."""
 
 
 class Rebuild:
-    """Fills an empty engine with what was staged, as the state at the entry that ends the restore.
+    """Fills an empty engine with the state after the final entry of a restore.
 
-    Most rows can be written before that entry comes (``prepare``), so that little is left to do while
-    everybody waits for it (``finish``). What was prepared, and in which portions, changes no byte of the
-    outcome. For one thread at a time, a worker's.
+    ``prepare`` writes most rows before that entry, so that ``finish``, which blocks writes, has little
+    left to do. The result does not depend on how much was prepared or in which portions. Only one
+    thread may use an instance at a time.
 
-    The meta record is written in the last batch. The caller flushes the engine before it makes it current,
-    and throws it away after any other outcome.
+    The meta record is written in the last batch. The caller flushes the engine before it makes it
+    current, and deletes it after any failure.
     """
 
     def __init__(self, engine: Engine, since: int, *, defers_keys: bool = False) -> None:
         """Start with nothing prepared.
 
         Args:
-            engine: It must be empty.
-            since: A data index that is below that of the restore.
-            defers_keys: Validate and count the keys that need no conversion, but leave them in their pieces
-                for ``move_keys``. This saves disk space, and requires feature level 2.
+            engine: The new engine, which must be empty.
+            since: A data index below that of the restore.
+            defers_keys: Validate and count the settled keys, but leave them in their pieces for
+                ``move_keys``. This saves disk space, and requires feature level 2.
         """
         check_empty(engine)
         self.engine = engine
@@ -301,9 +309,9 @@ class Rebuild:
         self._since = since
         self._index = 0
         self._prepared = 0
-        """Number of pieces prepared."""
+        """The number of prepared pieces."""
         self._unsettled: set[int] = set()
-        """Those of them with rows that were left for the end."""
+        """The numbers of the prepared pieces that have rows left for ``finish``."""
         self._last = (0, b"")
         self._sessions: set[str] = set()
         self._ended: dict[str, int] = {}
@@ -319,14 +327,15 @@ class Rebuild:
     def prepare(self, source: EngineSnapshot, has_space: Callable[[], bool] = lambda: True) -> bool:
         """Process the pieces that were staged since the last call, and write their settled keys.
 
-        A piece that is inconsistent ends the work; ``finish`` reports it.
+        An inconsistent piece ends the work; ``finish`` reports it.
 
         Returns:
-            False if the work ended early because ``has_space``, which is called before each piece, was false.
+            False if the work ended early because ``has_space``, which is called before each piece, was
+            false.
 
         Raises:
-            CorruptLog: A piece is not what was staged.
-            DiskFailed: The engine refused.
+            CorruptLog: A piece is corrupt.
+            DiskFailed: The engine could not be written.
         """
         self._read_header(source)
         while (data := _piece(source, self._prepared)) is not None:
@@ -337,7 +346,7 @@ class Rebuild:
             try:
                 for raw, record in rows:
                     self._check(raw, record)
-            except (Unsound, InvariantBroken):
+            except (_Inconsistent, InvariantBroken):
                 self._last = last
                 break
             for raw, record in rows:
@@ -363,20 +372,20 @@ class Rebuild:
             self._since = max(self._since, self._highest)
 
     def finish(self, source: EngineSnapshot, index: int, command: RestoreFinish) -> str:
-        """Write everything else.
+        """Write all rows that ``prepare`` has not written, except deferred keys.
 
         Args:
-            source: The state right before the entry.
-            index: The log index of the entry.
-            command: The entry; it ``is_due``.
+            source: The state just before the final entry.
+            index: The log index of the final entry.
+            command: The final entry, for which ``is_due`` is true.
 
         Returns:
-            Empty when it is done; else what is wrong with what was staged, the same on every node.
+            An empty string on success; otherwise why the staged rows are inconsistent, on every node.
 
         Raises:
-            CorruptLog: A piece is not what was staged.
-            InvariantBroken: What was staged is of a newer version: this node must stop (RC-29).
-            DiskFailed: The engine refused.
+            CorruptLog: A piece is missing or corrupt.
+            InvariantBroken: The staged rows are from a newer version, so this node must stop (RC-29).
+            DiskFailed: The engine could not be written.
         """
         self._read_header(source)
         with closing(source.scan(META_KEY, META_KEY + b"\0")) as rows:
@@ -402,11 +411,11 @@ class Rebuild:
                     elif _is_settled(raw, record, self._since):
                         continue
                     self._add(raw, record)
-        except Unsound as problem:
+        except _Inconsistent as problem:
             return str(problem)
         with closing(source.scan(PIECES + _NUMBER.pack(command.pieces), PIECES_END)) as rows_left:
             if next(rows_left, None) is not None:
-                raise CorruptLog(f"a restore has more pieces than its note says, {command.pieces}")
+                raise CorruptLog(f"a restore has more than the expected {command.pieces} pieces")
         if self.defers_keys:
             self._batches.put(MOVE_KEY, _MOVE.encode(MOVE_KEY, 0, command.pieces))
         self._end(command.restore_id, index)
@@ -424,10 +433,10 @@ class Rebuild:
                     self._put(raw, record)
 
     def _check(self, raw: bytes, record: bytes) -> None:
-        """Look at a row by itself, and at its place.
+        """Check the table, the order and the checksum of a row.
 
         Raises:
-            Unsound: It does not fit the ones before.
+            _Inconsistent: The row is out of order, corrupt, or not allowed in this kind of restore.
         """
         table = raw[:1]
         if table not in ORDER or (table == RESTORE and raw != HEADER_KEY):
@@ -436,19 +445,21 @@ class Rebuild:
                 f"upgrade this node"
             )
         if self._highest is None and table in (RESTORE, *_MERGED):
-            raise Unsound(f"the row {raw[:60]!r} requires a header at the start of the restore")
+            raise _Inconsistent(
+                f"the row {raw[:60]!r} requires a header at the start of the restore"
+            )
         place = (ORDER.index(table), raw)
         if place <= self._last:
-            raise Unsound(f"the row {raw[:60]!r} is there twice, or not in its place")
+            raise _Inconsistent(f"the row {raw[:60]!r} is a duplicate or out of order")
         self._last = place
         if mark_of(raw, record[MARK_BYTES:]) != record[:MARK_BYTES]:
-            raise Unsound(f"the row {raw[:60]!r} does not match its mark")
+            raise _Inconsistent(f"the row {raw[:60]!r} does not match its checksum")
 
     def _add(self, raw: bytes, record: bytes) -> None:
-        """Take a row that was checked.
+        """Convert and write a row that passed ``_check``.
 
         Raises:
-            Unsound: It does not fit the ones before.
+            _Inconsistent: The row has an invalid session ID, or refers to a missing session.
         """
         if _is_settled(raw, record, self._index):
             self._put_settled(raw, record)
@@ -467,7 +478,7 @@ class Rebuild:
                 assert self._catalog is not None, "_check requires a header for these tables"
                 self._catalog.add(raw, record)
         except CorruptLog as error:
-            raise InvariantBroken(f"a restore holds what cannot be read: {error}") from error
+            raise InvariantBroken(f"a restore holds an unreadable row: {error}") from error
 
     def _put_settled(self, raw: bytes, record: bytes) -> None:
         if self.defers_keys:
@@ -485,8 +496,8 @@ class Rebuild:
             self._digest += int.from_bytes(record[:MARK_BYTES], "big")
         self._batches.put(raw, record)
 
-    def _past(self, index: int) -> int:
-        """An index of another history: of the past, and never 0."""
+    def _clamp_index(self, index: int) -> int:
+        """Clamp an index of the archive to the range from 1 to the index of the restore."""
         return min(max(index, 1), self._index)
 
     def _key(self, raw: bytes, record: bytes) -> bytes:
@@ -498,13 +509,13 @@ class Rebuild:
         session = holder.encode("ascii", "replace")
         if holder:
             if pair.session not in self._sessions:
-                raise Unsound(f"the key {pair.key[:60]!r} is held by a session that is not there")
+                raise _Inconsistent(f"the key {pair.key[:60]!r} is locked by a missing session")
             self._batches.put(HELD + session + pair.key, b"")
-        modify = self._past(pair.modify_index)
-        create = min(self._past(pair.create_index), modify)
+        modify = self._clamp_index(pair.modify_index)
+        create = min(self._clamp_index(pair.create_index), modify)
         ttl = ttl_of(record)
         if ttl is not None:
-            # As with lock-delays: it has its time in full again, and never expires early.
+            # As with lock-delays, the TTL starts again, so the key never expires early.
             ttl = (self._index, ttl[1])
             self._batches.put(TTLS + pair.key, KEY_TTL.pack(*ttl))
         elif (create, modify, holder) == (pair.create_index, pair.modify_index, pair.session):
@@ -516,15 +527,15 @@ class Rebuild:
     def _session(self, raw: bytes, record: bytes) -> bytes:
         session = decode_session(raw, record)
         if len(session.session_id) != SESSION_ID_CHARACTERS:
-            raise Unsound(f"{session.session_id[:60]!r} is no id of a session")
+            raise _Inconsistent(f"{session.session_id[:60]!r} is not a session ID")
         if self._is_ended(session):
             self._ended[session.session_id] = session.behavior
             return b""
         self._sessions.add(session.session_id)
         for bound in sorted(bound_keys(session)):
             self._batches.put(bound, b"")
-        modify = self._past(session.modify_index)
-        create = min(self._past(session.create_index), modify)
+        modify = self._clamp_index(session.modify_index)
+        create = min(self._clamp_index(session.create_index), modify)
         return encode_session(raw, session._replace(create_index=create, modify_index=modify))
 
     def _is_ended(self, session: Session) -> bool:
@@ -533,7 +544,8 @@ class Rebuild:
         return any(fold(session.node, name) in self._critical for name in checks_of(session))
 
     def _delay(self, raw: bytes, record: bytes) -> bytes:
-        # Nobody knows when it began, so it begins anew: it may be lengthened, never shortened (RC-62).
+        # The start time is unknown, so the delay starts again. It may get longer, never shorter
+        # (RC-62).
         _, delay_ns = decode_delay(raw, record)
         self._batches.put(order_key(self._index, raw, DELAY_ORDER), b"")
         return encode_delay(raw, self._index, delay_ns)
@@ -606,7 +618,7 @@ def _piece(source: Engine | EngineSnapshot, number: int) -> bytes | None:
 
 
 def _is_settled(raw: bytes, record: bytes, index: int) -> bool:
-    """Whether a row is a key that a restore leaves as it is when it ends at this index, or at a later one."""
+    """Return whether a row is a key that a restore at ``index`` or later stores unchanged."""
     if raw[:1] != KV or len(record) < KEY_HEAD.size:
         return False
     _, version, session_size, create, modify, _, _ = KEY_HEAD.unpack_from(record)

@@ -1,4 +1,6 @@
-"""Archives made and taken apart by other means than the ones tested: ``gzip``, ``tarfile``, ``msgpack``."""
+"""Builds and parses archives independently of the code under test, with ``gzip``, ``tarfile`` and
+``msgpack``.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ SESSION: dict[bytes, Any] = {
     b"LockDelay": 3000000000, b"ModifyIndex": 8, b"Name": b"n1", b"Node": b"ca",
     b"NodeChecks": [], b"ServiceChecks": None, b"TTL": b"60s",
 }  # fmt: skip
-"""As a real Consul 1.8.7 wrote it."""
+"""These records were captured from Consul 1.8.7."""
 
 
 def key(name: bytes, value: bytes | None = b"v", **fields: Any) -> tuple[int, dict[bytes, Any]]:
@@ -85,7 +87,9 @@ def archive(content: bytes | None = None, *, padding: int = 1024) -> bytes:
 
 
 def take_apart(data: bytes) -> tuple[dict[str, Any], dict[bytes, Any], list[tuple[int, Any]]]:
-    """Return ``meta.json``, the header and the records, after checking the sums and the order."""
+    """Return ``meta.json``, the header and the records, after verifying the checksums and the file
+    order.
+    """
     raw = gzip.decompress(data)
     with tarfile.open(fileobj=io.BytesIO(raw)) as opened:
         files = {}

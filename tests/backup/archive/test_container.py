@@ -1,4 +1,4 @@
-"""The outer layers: what Consul accepts is written, what is damaged or hostile is refused."""
+"""The gzip and tar layers are written as Consul requires, and corrupt or malicious input is rejected."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def read(data: bytes, limit: int = LIMIT) -> bytes:
     return content
 
 
-def refusal(data: bytes) -> str:
+def rejection(data: bytes) -> str:
     with pytest.raises(BadArchive) as refused:
         read(data)
     return str(refused.value)
 
 
 @pytest.mark.parametrize("size", [0, 1, 511, 512, 513, 300_000])
-def test_what_is_written_is_what_consul_reads(size: int) -> None:
+def test_written_archive_has_consuls_layout(size: int) -> None:
     content = b"\x80" + bytes(size)
     servers = (("id-0", "10.0.0.1:8300", True), ("id-1", "10.0.0.2:8300", False))
     written = Meta("3-18-99", 18, 3, servers, len(content))
@@ -49,8 +49,8 @@ def test_what_is_written_is_what_consul_reads(size: int) -> None:
     assert found.state.read() == content
 
 
-def test_an_archive_of_one_state_is_always_the_same() -> None:
-    """No time in it."""
+def test_same_state_gives_identical_archives() -> None:
+    """The archive contains no timestamp."""
     written = Meta("3-18-99", 18, 3, (), 3)
     one, other = (b"".join(write_container(written, [b"abc"])) for _ in range(2))
     assert one == other
@@ -78,8 +78,8 @@ def test_state_is_unpacked_to_disk_only_when_it_is_read_out_of_order() -> None:
     assert len(scratch.getvalue()) == sum(announced) == len(content)
 
 
-def test_a_padded_tar_of_another_program_is_read() -> None:
-    """Consul itself refuses these."""
+def test_tar_with_extra_padding_is_accepted() -> None:
+    """Consul rejects such archives."""
     assert read(archive(padding=10_240)) == state()
 
 
@@ -112,7 +112,7 @@ BAD: dict[str, tuple[bytes, str]] = {
     ),
     "a path": (made(("/state.bin", CONTENT)), 'unexpected file "/state.bin" in snapshot'),
     "a link": (link(), 'unexpected file "state.bin" in snapshot'),
-    "twice": (made(*GOOD.items(), ("state.bin", b"x")), '"state.bin" is there twice'),
+    "twice": (made(*GOOD.items(), ("state.bin", b"x")), '"state.bin" occurs twice'),
     "no sums": (made(*GOOD.items()), 'file missing for "SHA256SUMS"'),
     "no state": (
         made(("meta.json", GOOD["meta.json"]), ("SHA256SUMS", sums(GOOD))),
@@ -142,18 +142,18 @@ BAD: dict[str, tuple[bytes, str]] = {
     ),
     "a second tar behind": (
         gzip.compress(tar([*GOOD.items(), ("SHA256SUMS", sums(GOOD))]) + b"x" * 512),
-        "there is more after its end",
+        "unexpected data after the end",
     ),
     "endless zeros behind": (
         gzip.compress(tar([*GOOD.items(), ("SHA256SUMS", sums(GOOD))]) + bytes(3 << 20)),
-        "there is more after its end",
+        "unexpected data after the end",
     ),
 }  # fmt: skip
 
 
 @pytest.mark.parametrize(("data", "reason"), BAD.values(), ids=BAD)
-def test_what_is_no_archive_is_refused_with_a_reason(data: bytes, reason: str) -> None:
-    assert reason in refusal(data)
+def test_invalid_archive_is_rejected_with_a_reason(data: bytes, reason: str) -> None:
+    assert reason in rejection(data)
 
 
 METAS: dict[str, bytes] = {
@@ -171,14 +171,14 @@ METAS: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("document", METAS.values(), ids=METAS)
-def test_metadata_that_cannot_be_is_refused(document: bytes) -> None:
+def test_invalid_metadata_is_rejected(document: bytes) -> None:
     files = {"meta.json": document, "state.bin": CONTENT}
-    assert "metadata" in refusal(made(*files.items(), ("SHA256SUMS", sums(files))))
+    assert "metadata" in rejection(made(*files.items(), ("SHA256SUMS", sums(files))))
 
 
 @pytest.mark.parametrize("member", ["state.bin", "meta.json", "SHA256SUMS"])
-def test_a_bomb_is_refused_by_what_its_header_says(member: str) -> None:
-    """1.5 GB of zeros in 1.5 MB: nothing of it is unpacked."""
+def test_decompression_bomb_is_rejected_by_its_header(member: str) -> None:
+    """The archive holds 1.5 GB of zeros in 1.5 MB, and none of it is unpacked."""
     info = tarfile.TarInfo(member)
     info.size = 1500 << 20
     bomb = gzip.compress(info.tobuf(tarfile.USTAR_FORMAT) + bytes(100_000))
@@ -188,7 +188,7 @@ def test_a_bomb_is_refused_by_what_its_header_says(member: str) -> None:
     assert target.tell() == 0
 
 
-def test_unpacking_leaves_the_last_space_alone() -> None:
+def test_error_from_the_checkpoint_stops_reading() -> None:
     def refuse(_size: int) -> None:
         raise DiskNearlyFull("no room")
 
@@ -200,8 +200,8 @@ def flips(data: bytes) -> Callable[[int], bytes]:
     return lambda at: data[:at] + bytes((data[at] ^ 0x10,)) + data[at + 1 :]
 
 
-def test_no_flipped_bit_gets_through() -> None:
-    """The checksums of gzip and of the list see to that; the gzip's own header has none."""
+def test_every_flipped_bit_is_detected() -> None:
+    """The gzip CRC and ``SHA256SUMS`` cover everything except the gzip header."""
     data = archive(state([]))
     flipped = flips(data)
     for at in range(10, len(data)):
@@ -209,10 +209,10 @@ def test_no_flipped_bit_gets_through() -> None:
             content = read(flipped(at))
         except BadArchive:
             continue
-        assert content == state([]), "a bit that fills up a byte"
+        assert content == state([]), "only a padding bit may be flipped unnoticed"
 
 
-def test_no_cut_gets_through() -> None:
+def test_every_truncation_is_detected() -> None:
     data = archive(state([]))
     for size in range(len(data)):
         with pytest.raises(BadArchive):

@@ -1,4 +1,6 @@
-"""From Consul's records to the pieces of a restore; and back."""
+"""Consul's records are converted into the pieces of a restore, and a store is converted back into
+records.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ def save(store: Store) -> bytes:
         return b"".join(state_chunks(view))
 
 
-def test_what_a_real_consul_wrote_is_understood() -> None:
+def test_archive_of_a_real_consul_is_restored() -> None:
     found = loaded(state())
     assert (found.keys, found.sessions, found.released) == (4, 1, 0)
     assert found.skipped == {"Autopilot": 1, "ChunkingState": 1}
@@ -98,7 +100,7 @@ def busy() -> Store:
     return store
 
 
-def test_what_is_saved_is_what_consul_reads() -> None:
+def test_saved_records_match_consuls_format() -> None:
     store = busy()
     content = save(store)
     written = Meta("1-1-1", 1, 1, (), len(content))
@@ -111,7 +113,7 @@ def test_what_is_saved_is_what_consul_reads() -> None:
     by_kind: dict[int, list[Any]] = {}
     for kind, fields in records:
         by_kind.setdefault(kind, []).append(fields)
-    assert list(by_kind[3][0]) == list(SESSION), "the members, and their order"
+    assert list(by_kind[3][0]) == list(SESSION), "the same fields in the same order"
     assert list(by_kind[2][0]) == list(key(b"")[1])
     assert [fields[b"Key"] for fields in by_kind[2]] == list_keys(store)
     assert {fields[b"Key"] for fields in by_kind[5]} == {b"k/001", b"k/04"}
@@ -124,7 +126,7 @@ def test_what_is_saved_is_what_consul_reads() -> None:
     assert {f[b"Key"]: f[b"Value"] for f in by_kind[2]}[b"empty"] is None
 
 
-def test_saved_and_restored_is_the_same() -> None:
+def test_save_and_restore_preserve_the_state() -> None:
     store = busy()
     copy = restore(save(store))
     assert [p._replace(create_index=0, modify_index=0) for p in list_pairs(copy)] == [
@@ -138,7 +140,7 @@ def test_saved_and_restored_is_the_same() -> None:
     record = copy.engine.get(KV + b"timed")
     assert record is not None
     assert ttl_of(record) == (copy.applied_index, 30 * 10**9)
-    # Into the same cluster the indexes are those of then.
+    # A restore into the same cluster keeps the saved indexes.
     applied = store.applied_index
     before = list_pairs(store)
     restore(save(store), store)
@@ -164,7 +166,7 @@ def test_pieces_are_bounded_and_hold_every_row_once() -> None:
 
 
 @pytest.mark.parametrize("names", [(b"a", b"b"), (b"b", b"a")], ids=["sorted", "unsorted"])
-def test_indexes_of_the_future_become_the_one_given(names: tuple[bytes, bytes]) -> None:
+def test_indexes_above_the_given_one_are_lowered_to_it(names: tuple[bytes, bytes]) -> None:
     content = state([
         key(names[0], CreateIndex=3, ModifyIndex=7), key(names[1], CreateIndex=8, ModifyIndex=9000),
     ])  # fmt: skip
@@ -182,7 +184,7 @@ def test_an_empty_archive_empties_the_store() -> None:
     assert list_keys(restore(state([]), store)) == []
 
 
-def test_a_lock_of_a_session_that_is_not_there_is_free() -> None:
+def test_lock_of_a_missing_session_is_released() -> None:
     content = state([record for record in CONSUL if record[0] != 3])
     assert loaded(content).released == 1
     lock = restore(content).get(b"lock")
@@ -236,14 +238,14 @@ BAD: dict[str, bytes] = {
     "a check with a NUL": state([session(NodeChecks=[b"\0"])]),
     "a bad behavior": state([session(Behavior=b"explode")]),
     "a bad TTL": state([session(TTL=b"soon")]),
-    "checks that are no list": state([session(NodeChecks=b"a")]),
+    "checks that are not a list": state([session(NodeChecks=b"a")]),
     "checks that are no texts": state([session(NodeChecks=[1])]),
-    "service checks that are no maps": state([session(ServiceChecks=[1])]),
+    "service checks that are not maps": state([session(ServiceChecks=[1])]),
     "a delay that is a text": state([session(LockDelay=b"15s")]),
-    "extras that are no map": state([key(b"a", Kvnode=1)]),
+    "extras that are not a map": state([key(b"a", Kvnode=1)]),
     "a TTL that is negative": state([key(b"a", Kvnode={b"TTL": -1})]),
     "lock-delays of another form": state([], {b"Kvnode": {b"LockDelays": [[1]]}}),
-    "lock-delays that are no list": state([], {b"Kvnode": {b"LockDelays": 1}}),
+    "lock-delays that are not a list": state([], {b"Kvnode": {b"LockDelays": 1}}),
     "a huge array": state([]) + b"\x06\xdd\xff\xff\xff\xff",
     "a huge map": state([]) + b"\x02\xdf\xff\xff\xff\xff",
     "a huge text": state([]) + b"\x02\xdb\xff\xff\xff\xff",
@@ -253,16 +255,16 @@ BAD: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("content", BAD.values(), ids=BAD)
-def test_what_cannot_be_is_refused_before_any_piece(content: bytes) -> None:
+def test_invalid_state_is_rejected_before_any_piece_is_built(content: bytes) -> None:
     with pytest.raises(BadArchive):
         loaded(content)
 
 
-def test_what_is_held_in_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """RC-67: what has no order, and sessions; keys in order may be as many as one likes."""
+def test_memory_for_sessions_and_unsorted_keys_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """RC-67. The number of sorted keys is not limited."""
     module = importlib.import_module(
         "kvnode.backup.archive.load"
-    )  # its name is also the function's
+    )  # the module and its function have the same name
     monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=4000))
     monkeypatch.setattr(module, "UNSORTED_KEYS_MAX", 3)
     ids = [b"%08d-0000-4000-8000-000000000000" % number for number in range(4)]
@@ -309,7 +311,7 @@ def registered(node: bytes, **members: Any) -> tuple[int, dict[bytes, Any]]:
 
 
 def test_only_nodes_without_an_agent_are_held_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a large cluster, hardly any."""
+    """Most nodes of a large Consul cluster have an agent."""
     module = importlib.import_module("kvnode.backup.archive.load")
     monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=10_000))
     agent = {b"CheckID": b"serfHealth", b"Name": b"Serf Health Status"}
@@ -345,14 +347,14 @@ def test_only_nodes_without_an_agent_are_held_in_memory(monkeypatch: pytest.Monk
     ],
     ids=repr,
 )
-def test_a_registration_that_is_not_sound_is_refused(members: dict[bytes, Any]) -> None:
+def test_malformed_registration_is_rejected(members: dict[bytes, Any]) -> None:
     with pytest.raises(BadArchive):
         loaded(state([(0, {b"Node": b"n", b"Address": b"a"} | members)]))
 
 
 @pytest.mark.parametrize("name", [b"a", b"b", b"c", b"d"])
-def test_a_key_can_be_added_at_its_place(name: bytes) -> None:
-    """One of that name is replaced; pieces out of order would not be restored."""
+def test_added_key_is_inserted_in_order(name: bytes) -> None:
+    """It replaces a key of the same name. Rows out of order would fail the restore."""
     content = state([key(b"b"), key(b"c")])
     parts = list(loaded(content).pieces(7, name, b"new"))
     store = Store(MemoryEngine())

@@ -1,4 +1,4 @@
-"""``/v1/snapshot`` over a replica in this process: answers, headers, refusals, and who gives up when."""
+"""``/v1/snapshot`` with an in-process replica: responses, headers, errors, retries and cancellation."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def until(condition: Any, seconds: float = 5.0) -> None:
             await asyncio.sleep(0.005)
 
 
-async def test_save_answers_as_consul_does(node: Node) -> None:
+async def test_save_responds_with_consuls_headers(node: Node) -> None:
     await node.wire("PUT", "/v1/kv/a", b"1")
     index = node.replica.store.applied_index
     answer = await node.wire("GET", PATH)
@@ -52,7 +52,7 @@ async def test_save_answers_as_consul_does(node: Node) -> None:
     assert node.replica.reads[-1] is Consistency.DEFAULT
 
 
-async def test_restore_replaces_everything_and_answers_nothing(node: Node) -> None:
+async def test_restore_replaces_the_state_and_returns_an_empty_body(node: Node) -> None:
     await node.wire("PUT", "/v1/kv/old", b"1")
     answer = await node.wire("PUT", PATH, archive())
     assert (answer.status, answer.body) == (200, b"")
@@ -63,8 +63,8 @@ async def test_restore_replaces_everything_and_answers_nothing(node: Node) -> No
     assert (lock.json[0]["Session"], lock.json[0]["LockIndex"]) == (ID, 1)
 
 
-async def test_nodes_without_an_agent_come_back_with_what_is_on_them(node: Node) -> None:
-    """Whatever is registered by then stays as it is."""
+async def test_external_nodes_are_restored_with_their_services_and_checks(node: Node) -> None:
+    """Below feature level 2, existing registrations stay unchanged."""
 
     async def register(**more: Any) -> None:
         body = {"Node": "db-1", "Address": "10.0.0.7", "NodeMeta": {"a": "b"}} | more
@@ -97,8 +97,8 @@ async def test_nodes_without_an_agent_come_back_with_what_is_on_them(node: Node)
     assert await registered() == changed
 
 
-async def test_a_restore_once_leaves_a_key_that_says_so(node: Node) -> None:
-    """At the same index: a client that got no answer can see whether it took place."""
+async def test_restore_with_once_writes_the_marker_key(node: Node) -> None:
+    """The key is written at the index of the restore, so a client that lost the response can check it."""
     done = await node.wire("PUT", PATH + "?once=night.snap", archive())
     assert done.status == 200
     mark = (await node.wire("GET", "/v1/kv/kvnode/restored?raw")).body
@@ -112,7 +112,7 @@ async def test_a_restore_once_leaves_a_key_that_says_so(node: Node) -> None:
     assert node.replica.store.staging() is None
 
 
-async def test_a_restore_once_replaces_nothing_that_was_written_meanwhile(node: Node) -> None:
+async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: Node) -> None:
     write = node.replica.write
 
     def intrude(command: Any, done: Any) -> None:
@@ -125,26 +125,26 @@ async def test_a_restore_once_replaces_nothing_that_was_written_meanwhile(node: 
     assert (await node.wire("GET", "/v1/kv/new")).status == 200
 
 
-async def test_who_registers_meanwhile_keeps_what_is_registered(node: Node) -> None:
+async def test_registration_during_a_restore_is_kept(node: Node) -> None:
     body = {"Node": "db-1", "Address": "10.0.0.7", "Service": {"Service": "pg", "Port": 1}}
     await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
     archive = (await node.wire("GET", PATH)).body
     await node.wire("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
     write = node.replica.write
 
-    def others_are_quicker(command: Any, done: Any) -> None:
+    def register_first(command: Any, done: Any) -> None:
         if isinstance(command, Txn) and isinstance(command.ops[0].record.one, Service):
             write(Register("db-1", service=Service("db-1", "pg", "pg", port=2)), lambda *_: None)
         write(command, done)
 
-    node.replica.write = others_are_quicker  # type: ignore[method-assign]
+    node.replica.write = register_first  # type: ignore[method-assign]
     assert (await node.wire("PUT", PATH, archive)).status == 200
     found = (await node.wire("GET", "/v1/catalog/service/pg")).json
     assert [instance["ServicePort"] for instance in found] == [2]
 
 
-async def test_prepared_queries_come_back(node: Node) -> None:
-    """Those that there are stay as they are, and so does a name that is in use."""
+async def test_missing_prepared_queries_are_restored(node: Node) -> None:
+    """Below feature level 2, existing queries stay unchanged and keep their names."""
 
     async def create(name: str, service: str) -> str:
         body = json.dumps({"Name": name, "Service": {"Service": service}, "DNS": {"TTL": "9s"}})
@@ -171,7 +171,7 @@ async def test_prepared_queries_come_back(node: Node) -> None:
     ]
 
 
-async def test_a_query_of_consul_that_cannot_be_here_is_left_out(node: Node) -> None:
+async def test_unsupported_consul_query_is_skipped(node: Node) -> None:
     def query(number: int, **members: Any) -> tuple[int, Any]:
         named = {
             b"ID": ID[:-1].encode() + b"%d" % number,
@@ -188,7 +188,7 @@ async def test_a_query_of_consul_that_cannot_be_here_is_left_out(node: Node) -> 
     assert (found["Name"], found["Token"]) == ("q1", "")
 
 
-async def test_the_index_of_every_read_is_that_of_the_restore_at_least(node: Node) -> None:
+async def test_every_read_index_is_at_least_the_restore_index(node: Node) -> None:
     await node.wire("PUT", PATH, archive())
     index = node.replica.store.applied_index
     for path in ("lock", "nothing", "?recurse", "?keys", "a/?recurse", "a/?keys", "lock?raw"):
@@ -196,8 +196,8 @@ async def test_the_index_of_every_read_is_that_of_the_restore_at_least(node: Nod
     assert (await node.wire("GET", "/v1/session/list")).index == index
 
 
-async def test_keys_of_another_history_get_an_index_that_no_key_had(node: Node) -> None:
-    """So that nobody's ``?cas`` from before the restore matches."""
+async def test_keys_from_another_cluster_get_an_unused_index(node: Node) -> None:
+    """So no ``?cas`` with an index from before the restore can match."""
     await node.wire("PUT", "/v1/kv/a", b"1")
     before = node.replica.store.applied_index
     foreign = key(b"a", CreateIndex=10**8, ModifyIndex=10**9)
@@ -211,7 +211,7 @@ async def test_keys_of_another_history_get_an_index_that_no_key_had(node: Node) 
     )
 
 
-async def test_a_restore_wakes_everybody(node: Node) -> None:
+async def test_restore_wakes_all_blocking_queries(node: Node) -> None:
     for name in ("a/b", "lock", "x"):
         await node.wire("PUT", f"/v1/kv/{name}", b"before")
     index = node.replica.store.kv_index()
@@ -231,8 +231,8 @@ async def test_a_restore_wakes_everybody(node: Node) -> None:
         assert found == node.replica.store.applied_index > index
 
 
-async def test_without_a_leader_it_fails_at_once(node: Node) -> None:
-    """Other routes hold for seven seconds."""
+async def test_request_without_a_leader_fails_immediately(node: Node) -> None:
+    """Other routes wait seven seconds for a leader."""
     node.replica.state = node.replica.state._replace(leader_id=None)
     node.replica.stale_view = ReadView(False, 11_385)
     for method, query in (("GET", ""), ("GET", "?consistent"), ("PUT", ""), ("PUT", "?stale")):
@@ -245,7 +245,7 @@ async def test_without_a_leader_it_fails_at_once(node: Node) -> None:
     assert node.replica.commands == []
 
 
-async def test_bad_parameters_are_refused(node: Node) -> None:
+async def test_invalid_parameters_are_rejected(node: Node) -> None:
     assert (await node.wire("GET", PATH + "?dc=elsewhere")).text == "No path to datacenter"
     assert (await node.wire("PUT", PATH + "?stale&consistent", archive())).status == 400
     answer = await node.wire("POST", PATH, archive())
@@ -253,14 +253,14 @@ async def test_bad_parameters_are_refused(node: Node) -> None:
     assert node.replica.commands == []
 
 
-async def test_what_is_no_archive_changes_nothing(node: Node) -> None:
+async def test_invalid_archive_changes_nothing(node: Node) -> None:
     await node.wire("PUT", "/v1/kv/kept", b"1")
     count = len(node.replica.commands)
     for body, reason in (
         (b"", "failed to decompress snapshot: EOF"),
         (b"hello, world", "failed to decompress snapshot: gzip: invalid header"),
         (archive()[:8], "failed to decompress snapshot: unexpected EOF"),
-        (archive(state([key(b"a"), key(b"a")])), "the key b'a' is there twice"),
+        (archive(state([key(b"a"), key(b"a")])), "the key b'a' occurs twice"),
     ):
         answer = await node.wire("PUT", PATH, body)
         assert (answer.status, answer.text) == (500, reason)
@@ -268,7 +268,7 @@ async def test_what_is_no_archive_changes_nothing(node: Node) -> None:
     assert (await node.wire("GET", "/v1/kv/kept")).status == 200
 
 
-async def test_an_archive_that_unpacks_to_too_much_is_refused(start: Start) -> None:
+async def test_archive_above_the_unpacked_limit_is_rejected(start: Start) -> None:
     node = await start(upload_bytes_max=100_000)
     zeros = archive(state([key(b"a", bytes(2_000_000))]))
     assert len(zeros) < 100_000
@@ -278,7 +278,9 @@ async def test_an_archive_that_unpacks_to_too_much_is_refused(start: Start) -> N
     assert node.replica.commands == []
 
 
-async def test_no_room_is_said_before_anything_is_staged(start: Start, tmp_path: Any) -> None:
+async def test_lack_of_space_is_reported_before_anything_is_staged(
+    start: Start, tmp_path: Any
+) -> None:
     node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
     assert "not enough free space" in (await node.wire("PUT", PATH, archive())).text
     assert node.replica.commands == []
@@ -320,7 +322,7 @@ async def test_save_holds_its_slot_until_the_client_disconnects(start: Start) ->
 
 
 class Flaky:
-    """A replica whose answers get lost now and then, after it did as it was told."""
+    """A replica that executes every write but loses some of the responses."""
 
     def __init__(self, node: Node, every: int) -> None:
         self._write = node.replica.write
@@ -342,8 +344,8 @@ class Flaky:
 
 
 @pytest.mark.slow
-async def test_a_leader_that_is_lost_on_the_way_is_asked_again(node: Node) -> None:
-    """Each step may be repeated: none is done twice."""
+async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
+    """Every step is idempotent, so none takes effect twice."""
     flaky = Flaky(node, 2)
     content = state([key(b"%03d" % number, bytes(30_000)) for number in range(100)])
     answer = await node.wire("PUT", PATH, archive(content))
@@ -353,8 +355,8 @@ async def test_a_leader_that_is_lost_on_the_way_is_asked_again(node: Node) -> No
     assert node.replica.store.staging() is None
 
 
-async def test_a_check_comes_after_its_service(node: Node) -> None:
-    """Also when the service is registered at the second attempt only."""
+async def test_check_is_registered_after_its_service(node: Node) -> None:
+    """This also holds if the first attempt to register the service fails."""
     write, refused = node.replica.write, []
 
     def refuse_once(command: Any, done: Any) -> None:
@@ -375,7 +377,7 @@ async def test_a_check_comes_after_its_service(node: Node) -> None:
     assert len((await node.wire("GET", "/v1/health/checks/pg")).json) == 1
 
 
-async def test_a_restore_that_cannot_go_on_is_given_up(node: Node) -> None:
+async def test_restore_is_dropped_after_a_permanent_error(node: Node) -> None:
     node.replica.write_error = DiskNearlyFull("the volume is nearly full")
     answer = await node.wire("PUT", PATH, archive())
     assert answer.status == 500
@@ -384,7 +386,7 @@ async def test_a_restore_that_cannot_go_on_is_given_up(node: Node) -> None:
     assert kinds == [RestorePiece, RestoreDrop]
 
 
-async def test_a_newer_restore_wins_and_the_older_one_is_told(node: Node) -> None:
+async def test_older_restore_fails_when_a_newer_one_begins(node: Node) -> None:
     write = node.replica.write
 
     def intrude(command: Any, done: Any) -> None:
@@ -412,7 +414,7 @@ def hold_from_first_write(node: Node) -> None:
 
 
 @pytest.mark.usefixtures("hurried")
-async def test_a_client_that_hangs_up_gives_its_restore_up(node: Node) -> None:
+async def test_restore_is_dropped_when_the_client_disconnects(node: Node) -> None:
     hold_from_first_write(node)
     _, writer = await node.connect()
     data = archive()
@@ -428,7 +430,7 @@ async def test_a_client_that_hangs_up_gives_its_restore_up(node: Node) -> None:
     await until(lambda: node.replica.store.staging() is None)
 
 
-async def test_one_restore_at_a_time(node: Node) -> None:
+async def test_second_concurrent_restore_is_rejected(node: Node) -> None:
     hold_from_first_write(node)
     first = asyncio.create_task(put(node))
     await until(lambda: node.replica.commands)
@@ -439,7 +441,7 @@ async def test_one_restore_at_a_time(node: Node) -> None:
     assert (await node.wire("PUT", PATH, archive())).status == 200
 
 
-async def test_few_saves_at_a_time(start: Start) -> None:
+async def test_concurrent_saves_are_limited(start: Start) -> None:
     node = await start(uploads_max=2)
     node.replica.held = []
     saves = [asyncio.create_task(get(node)) for _ in range(2)]
@@ -450,10 +452,10 @@ async def test_few_saves_at_a_time(start: Start) -> None:
     assert (await node.wire("GET", PATH)).status == 200
 
 
-async def test_a_save_that_a_restore_overtakes_says_so(
+async def test_save_fails_if_a_restore_replaces_its_data(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it reads from is gone; half of it must not pass for the whole."""
+    """Its view is closed, and a partial archive must not look complete."""
     begun, go_on = threading.Event(), threading.Event()
     genuine = snapshot.state_chunks
 
@@ -488,14 +490,14 @@ async def get(node: Node) -> Any:
         await wire.close()
 
 
-async def test_errors_of_a_read_are_told(node: Node) -> None:
+async def test_save_returns_the_error_of_its_read(node: Node) -> None:
     node.replica.read_error = NoLeader("No cluster leader")
     answer = await node.wire("GET", PATH)
     assert (answer.status, answer.text) == (500, "No cluster leader")
 
 
 async def test_spools_are_closed_outside_the_loop(start: Start, monkeypatch) -> None:
-    """To free a gigabyte takes the system half a second."""
+    """The operating system needs half a second to free a gigabyte."""
     closed_in = []
 
     class Spool(io.BytesIO):

@@ -1,4 +1,4 @@
-"""Tokens and policies in archives: what comes back, and what never does."""
+"""Which tokens and policies of an archive are restored, and which are not."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ async def cluster(start: Start, **settings: str) -> Ruled:
     return Ruled(await start(acl_enabled=True, acl_default_policy="deny", **chosen))
 
 
-async def test_an_empty_cluster_gets_the_rules_of_an_archive(ruled: Ruled, start: Start) -> None:
-    """Its tokens keep their secrets, though only hashes were stored."""
+async def test_empty_cluster_gets_the_acls_of_the_archive(ruled: Ruled, start: Start) -> None:
+    """The tokens keep their secrets, although only hashes were stored."""
     token = await ruled.token(RULES)
     secret = token["SecretID"]
     await ruled.make("role", Name="team", Policies=token["Policies"])
@@ -54,8 +54,8 @@ async def test_an_empty_cluster_gets_the_rules_of_an_archive(ruled: Ruled, start
     assert (await other.ask("GET", PATH)).status == 200
 
 
-async def test_a_first_token_does_not_stand_in_the_way(ruled: Ruled, start: Start) -> None:
-    """Whoever rebuilds a cluster makes one, to be allowed to restore."""
+async def test_bootstrap_token_does_not_prevent_restoring_acls(ruled: Ruled, start: Start) -> None:
+    """An operator who rebuilds a cluster needs that token to request the restore."""
     secret = (await ruled.token(RULES))["SecretID"]
     saved = (await ruled.ask("GET", PATH)).body
     other = await cluster(start, acl_initial_management="")
@@ -66,8 +66,8 @@ async def test_a_first_token_does_not_stand_in_the_way(ruled: Ruled, start: Star
     assert (await other.ask("PUT", "/v1/acl/bootstrap", secret="")).status == 403
 
 
-async def test_management_tokens_stay_as_they_are(ruled: Ruled) -> None:
-    """Though the archive has one with the same accessor, from before it was made anew."""
+async def test_existing_management_tokens_are_unchanged(ruled: Ruled) -> None:
+    """The archive has an older token with the same accessor ID and another secret."""
     accessor = "55555555-5555-4555-8555-555555555555"
     former, secret = [f"{digit * 8}-6666-4666-8666-666666666666" for digit in "67"]
     await ruled.make("token", AccessorID=accessor, SecretID=former)
@@ -80,7 +80,7 @@ async def test_management_tokens_stay_as_they_are(ruled: Ruled) -> None:
     assert (await ruled.ask("GET", "/v1/acl/tokens", secret=former)).body == b"ACL not found"
 
 
-async def test_an_old_archive_brings_no_deleted_token_back(ruled: Ruled) -> None:
+async def test_old_archive_does_not_revive_a_deleted_token(ruled: Ruled) -> None:
     kept, gone = await ruled.token(RULES), await ruled.token(RULES)
     saved = (await ruled.ask("GET", PATH)).body
     await ruled.ask("DELETE", f"/v1/acl/token/{gone['AccessorID']}")
@@ -89,8 +89,8 @@ async def test_an_old_archive_brings_no_deleted_token_back(ruled: Ruled) -> None
     assert (await ruled.ask("GET", KEY, secret=gone["SecretID"])).status == 403
 
 
-async def test_what_cannot_be_used_is_left_out_or_refused(ruled: Ruled) -> None:
-    """A time that cannot be read must not become one that never comes."""
+async def test_unusable_acl_records_are_skipped_or_rejected(ruled: Ruled) -> None:
+    """An unreadable expiration time must not make a token permanent."""
     token = {b"AccessorID": b"a" * 36, b"SecretID": b"s", b"Policies": [{b"ID": MANAGEMENT_ID}]}
     bad = ACL_TOKEN, token | {b"ExpirationTime": b"soon"}
     answer = await ruled.ask("PUT", PATH, archive(state([bad])))
@@ -107,7 +107,9 @@ async def test_what_cannot_be_used_is_left_out_or_refused(ruled: Ruled) -> None:
 
 
 @pytest.mark.parametrize("config", [b"x", {b"a": {1: 2, b"b": [b"c"]}}, "deep"], ids=repr)
-async def test_any_configuration_is_taken_or_refused(ruled: Ruled, config: Any) -> None:
+async def test_any_auth_method_config_is_restored_or_rejected_cleanly(
+    ruled: Ruled, config: Any
+) -> None:
     if config == "deep":
         config = {}
         for _ in range(400):

@@ -52,7 +52,7 @@ def entries(first: int, last: int, term: int) -> list[Entry]:
 
 
 class Engines(MemoryEngineFactory):
-    """Generations whose every step is a place for a crash."""
+    """An engine factory in which every operation is a possible crash point."""
 
     __slots__ = ("_crash_disk",)
 
@@ -71,7 +71,7 @@ class Engines(MemoryEngineFactory):
 
 
 class DirectJournal:
-    """Runs each call at once; what a start queues is durable a moment later."""
+    """A journal that executes each call synchronously."""
 
     def __init__(self, core: JournalCore) -> None:
         self._core = core
@@ -96,7 +96,9 @@ class DirectJournal:
 
 
 class Volume:
-    """A follower's disk before the snapshot: some log, a store that applied two entries of it."""
+    """A follower's disk before the snapshot: a short log, and a store that has applied two of its
+    entries.
+    """
 
     def __init__(self, seed: int, log: list[Entry]) -> None:
         self.disk = CrashDisk(seed)
@@ -116,7 +118,7 @@ class Volume:
         return list(store.dump())
 
     def install(self, order: str, *, keeps_log: bool) -> None:
-        """The steps of the driver, in the order in which its two threads may do them."""
+        """Install the snapshot as the replica does, in one of the orders that its two threads allow."""
         core, _ = open_journal(self.disk, "/d/raft", fresh=False)
         snapshots = FileSnapshotStore(self.disk, "/d/snapshots")
         writer = snapshots.begin(META)
@@ -169,7 +171,7 @@ def operations(name: str, order: str) -> int:
 
 
 def check(volume: Volume, recovery: Recovery) -> None:
-    """Old or new, and no gap between the store and the log."""
+    """Check that the state is the old or the new one, with no gap between the store and the log."""
     applied = recovery.store.applied_index
     base = recovery.base.last.index
     last = recovery.entries[-1].index if recovery.entries else base
@@ -187,7 +189,7 @@ def check(volume: Volume, recovery: Recovery) -> None:
 
 @pytest.mark.parametrize("order", ["journal", "worker"])
 @pytest.mark.parametrize("name", LOGS)
-def test_the_machine_may_stop_at_any_step(name: str, order: str) -> None:
+def test_power_loss_at_any_step_of_the_installation_is_recovered(name: str, order: str) -> None:
     installed = 0
     for at in range(1, operations(name, order) + 1):
         volume = Volume(at, LOGS[name])
@@ -201,7 +203,7 @@ def test_the_machine_may_stop_at_any_step(name: str, order: str) -> None:
         installed += recovery.store.applied_index == LAST.index
         if name == "matching":
             assert recovery.entries[-1].index == 14, "the suffix is kept (RC-37)"
-        # What the first start left behind, the second one finds.
+        # A second start finds the state that the first one left.
         recovery.store.engine.close()
         volume.engines.crash(0)
         check(volume, volume.recover()[1])
@@ -209,8 +211,8 @@ def test_the_machine_may_stop_at_any_step(name: str, order: str) -> None:
 
 
 @pytest.mark.parametrize("name", LOGS)
-def test_the_machine_may_stop_again_at_any_step_of_the_start(name: str) -> None:
-    """A start that installs is an installation as well."""
+def test_power_loss_at_any_step_of_the_recovery_is_recovered(name: str) -> None:
+    """A start that installs a leftover snapshot has the same crash points."""
     at = 0
     while True:
         at += 1
@@ -240,10 +242,8 @@ def test_the_machine_may_stop_again_at_any_step_of_the_start(name: str) -> None:
     [(3, 5, 8), (9, 5, 8)],
     ids=["store behind the log's base", "store ahead of the log"],
 )
-def test_a_store_and_a_log_that_do_not_fit_stop_the_node(
-    applied: int, base: int, last: int
-) -> None:
-    """RC-10: something that had been synced is gone; going on would serve a hole."""
+def test_mismatch_of_store_and_log_stops_the_node(applied: int, base: int, last: int) -> None:
+    """RC-10: synced data is lost, so the node would serve an incomplete state."""
     engines = MemoryEngineFactory()
     store = Store(engines.open_current())
     store.apply_batch([(i, KvSet(b"k", b"v")) for i in range(1, applied + 1)])
@@ -256,7 +256,7 @@ def test_a_store_and_a_log_that_do_not_fit_stop_the_node(
         def complete(self) -> None:
             return None
 
-    with pytest.raises(CorruptLog, match="set this node's data aside"):
+    with pytest.raises(CorruptLog, match="move this node's data away"):
         recover(recovered, None, engines, Nothing())  # type: ignore[arg-type]
 
 
@@ -272,11 +272,11 @@ def test_an_empty_disk_is_an_empty_node() -> None:
     assert not recovery.pending_snapshot
 
 
-# -- with the real driver ---------------------------------------------------------------------------
+# -- with the real replica ---------------------------------------------------------------------
 
 
 def step(cluster: Cluster, late: Machine, first: str) -> bool:
-    """Complete one thing of the disk; the named thread goes first while it has any."""
+    """Complete one disk operation, preferring the thread named by ``first``."""
     queues = [late.journal.queue, late.worker.queue]
     if first == "worker":
         queues.reverse()
@@ -290,7 +290,7 @@ def step(cluster: Cluster, late: Machine, first: str) -> bool:
 
 @pytest.mark.parametrize("power_lost", [False, True])
 @pytest.mark.parametrize("first", ["journal", "worker"])
-def test_the_process_may_die_between_any_two_completions(first: str, power_lost: bool) -> None:
+def test_crash_between_any_two_disk_operations_is_recovered(first: str, power_lost: bool) -> None:
     done = 0
     for kill_after in range(1, 60):
         cluster, leader, late = behind()
@@ -309,4 +309,4 @@ def test_the_process_may_die_between_any_two_completions(first: str, power_lost:
         assert late.snapshots.whole is None
         if finished:
             break
-    assert done > 5, "the story has that many steps"
+    assert done > 5, "the installation has more than five steps"

@@ -1,4 +1,4 @@
-"""A restore through the log: every node, whole or not at all, whatever dies on the way (decision 0009)."""
+"""A restore takes effect completely or not at all on every node, despite crashes (decision 0009)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def ask(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[Any
     values = []
     for command in commands:
         answers = machine.ask(command)
-        cluster.until(lambda: answers.calls, 60)  # noqa: B023  # called here and now
+        cluster.until(lambda: answers.calls, 60)  # noqa: B023  # called before the loop continues
         assert answers.error is None, answers.error
         values.append(answers.value.value)
     return values
@@ -54,8 +54,8 @@ def old(machine: Machine) -> bool:
     return machine.replica.store.get(b"old/4") is not None
 
 
-def alike(cluster: Cluster) -> None:
-    """All nodes hold the same at the same index, and nothing contradicts itself."""
+def assert_converged(cluster: Cluster) -> None:
+    """Wait for equal applied indexes, and check that all stores are equal and consistent."""
     lengths = lambda: {m.replica.store.applied_index for m in cluster.machines}  # noqa: E731
     cluster.until(lambda: len(lengths()) == 1)
     assert len({m.replica.store.digest for m in cluster.machines}) == 1
@@ -65,12 +65,12 @@ def alike(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("through", [0, 1])
-def test_a_restore_asked_of_any_node_reaches_all(through: int) -> None:
+def test_restore_through_any_node_reaches_all_nodes(through: int) -> None:
     cluster, _ = used()
     assert ask(cluster, cluster.machines[through], pieces(ROWS, 3)) == [True] * 5
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert not any(map(old, cluster.machines))
-    alike(cluster)
+    assert_converged(cluster)
 
 
 def staged() -> tuple[Cluster, Machine, RestoreFinish]:
@@ -84,7 +84,7 @@ def staged() -> tuple[Cluster, Machine, RestoreFinish]:
 
 
 def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Answers:
-    """Up to where every node is about to build the new state."""
+    """Propose the final entry, and run until every node is about to build the new state."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
     answers = leader.ask(finish)
@@ -98,17 +98,17 @@ def release(cluster: Cluster) -> None:
         machine.worker.queue.release()
 
 
-def test_what_comes_behind_waits_and_is_applied_afterwards() -> None:
+def test_later_entries_wait_for_the_rebuild() -> None:
     cluster, leader, finish = staged()
     answers = begin(cluster, leader, finish)
     after = [leader.write(b"new/after"), cluster.machines[1].write(b"new/after too")]
     read, stale = leader.read(), Answers()
     leader.replica.read(Consistency.STALE, stale)
     cluster.run(1.0)
-    assert leader.replica.is_leader, "heartbeats go on"
+    assert leader.replica.is_leader, "heartbeats continue"
     assert (answers.calls, read.calls, stale.calls) == (0, 0, 1)
     assert [a.calls for a in after] == [0, 0]
-    assert old(leader), "stale reads see the old state, whole"
+    assert old(leader), "stale reads return the complete old state"
     assert not restored(leader)
     release(cluster)
     cluster.until(lambda: answers.calls and read.calls and all(a.calls for a in after))
@@ -116,11 +116,11 @@ def test_what_comes_behind_waits_and_is_applied_afterwards() -> None:
     assert [a.error for a in after] == [None, None]
     assert leader.replica.store.get(b"new/after") is not None
     assert after[0].value.index > answers.value.index
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_a_session_of_the_archive_is_not_called_unknown_while_the_new_state_is_built() -> None:
-    """Another node may have shown it already; its client would give it up."""
+def test_renewal_of_an_archived_session_waits_for_the_rebuild() -> None:
+    """Another node may already have returned the session, and an error would make its client abandon it."""
     cluster, leader, finish = staged()
     answers = begin(cluster, leader, finish)
     renewal = Answers()
@@ -133,8 +133,8 @@ def test_a_session_of_the_archive_is_not_called_unknown_while_the_new_state_is_b
 
 
 @pytest.mark.parametrize("through", [0, 1])
-def test_renewals_go_on_while_the_new_state_is_built(through: int) -> None:
-    """However long that takes: clients give up a session that they cannot renew."""
+def test_existing_sessions_are_renewed_during_the_rebuild(through: int) -> None:
+    """A rebuild can take long, and clients abandon a session that they cannot renew."""
     cluster, leader, finish = staged()
     ask(cluster, leader, [SessionCreate(HOLDER, "", "n0", 0, RELEASE, "10s", 10 * 10**9, (), ())])
     answers = begin(cluster, leader, finish)
@@ -148,10 +148,10 @@ def test_renewals_go_on_while_the_new_state_is_built(through: int) -> None:
     release(cluster)
     cluster.until(lambda: answers.calls)
     assert leader.replica.store.session(HOLDER) is not None, "the archive has it as well"
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_two_restores_in_one_batch_of_entries_take_effect_in_turn() -> None:
+def test_two_restores_in_one_batch_take_effect_in_order() -> None:
     cluster, leader, finish = staged()
     answers = begin(cluster, leader, finish)
     second = [leader.ask(command) for command in pieces([key_row(b"newer")], 3, OTHER)]
@@ -160,10 +160,10 @@ def test_two_restores_in_one_batch_of_entries_take_effect_in_turn() -> None:
     cluster.until(lambda: answers.calls and all(a.calls for a in second))
     assert [a.value.value for a in second] == [True, True]
     cluster.until(lambda: all(list_keys(m.replica.store) == [b"newer"] for m in cluster.machines))
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_everybody_who_waits_hears_of_it() -> None:
+def test_restore_wakes_all_watchers() -> None:
     cluster, leader, finish = staged()
     heard: list[int] = []
     for machine in cluster.machines:
@@ -176,7 +176,7 @@ def test_everybody_who_waits_hears_of_it() -> None:
 
 
 class Dying:
-    """The process ends at one moment of the rebuild, as a real one's might."""
+    """An engine factory that kills the process at a chosen step of the rebuild."""
 
     def __init__(self, machine: Machine, when: str) -> None:
         self._factory = machine.engines
@@ -200,12 +200,12 @@ class Dying:
 
 @pytest.mark.parametrize("when", ["created", "built", "switched"])
 @pytest.mark.parametrize("who", [0, 1])
-def test_a_node_that_dies_on_the_way_finds_the_old_or_the_new_state(when: str, who: int) -> None:
-    """RC-37: and never a mix; the log brings it to the new one."""
+def test_crash_during_the_rebuild_leaves_the_old_or_the_new_state(when: str, who: int) -> None:
+    """RC-37: the state is never a mixture, and replaying the log leads to the new one."""
     cluster, leader, finish = staged()
     victim = cluster.machines[who]
     if when == "created":
-        victim.replica.restorer.close()  # as after a start: everything is left for the end
+        victim.replica.restorer.close()  # as after a restart, nothing is prepared
     victim.replica.restorer._engines = Dying(victim, when)  # type: ignore[assignment]
     leader.ask(finish)
     with pytest.raises(Died):
@@ -216,11 +216,11 @@ def test_a_node_that_dies_on_the_way_finds_the_old_or_the_new_state(when: str, w
     assert check(victim.replica.store) == []
     assert old(victim) == (when != "switched")
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    alike(cluster)
+    assert_converged(cluster)
 
 
 @pytest.mark.parametrize("who", [0, 1])
-def test_a_node_that_dies_while_it_prepares_has_more_to_do_at_the_end(who: int) -> None:
+def test_node_that_crashes_while_preparing_still_completes_the_restore(who: int) -> None:
     cluster, _leader = used()
     victim = cluster.machines[who]
     victim.replica.restorer._engines = Dying(victim, "created")  # type: ignore[assignment]
@@ -234,11 +234,11 @@ def test_a_node_that_dies_while_it_prepares_has_more_to_do_at_the_end(who: int) 
     cluster.until(lambda: any(m.replica.is_leader for m in cluster.machines))
     assert ask(cluster, cluster.machines[2], commands) == [True] * 5
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_what_was_prepared_goes_with_what_was_staged() -> None:
-    """Also when the same restore then begins again with other content."""
+def test_prepared_state_is_discarded_with_the_pieces() -> None:
+    """This also holds if a restore with the same ID then begins with other content."""
     cluster, leader = used()
     ask(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
     cluster.run(1.0)
@@ -249,11 +249,11 @@ def test_what_was_prepared_goes_with_what_was_staged() -> None:
     assert ask(cluster, leader, pieces(ROWS, 3)) == [True] * 5
     assert not leader.replica.store.get(b"z")
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_a_volume_without_room_for_what_is_prepared_is_no_reason_to_stop() -> None:
-    """The restore may never end, or there may be room by then."""
+def test_full_disk_while_preparing_does_not_stop_the_node() -> None:
+    """The restore may never finish, or space may be free by then."""
     cluster, leader = used()
     victim = cluster.machines[2]
     engines = victim.replica.restorer._engines
@@ -269,11 +269,11 @@ def test_a_volume_without_room_for_what_is_prepared_is_no_reason_to_stop() -> No
     victim.replica.restorer._engines = engines
     assert ask(cluster, leader, commands[-1:]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    alike(cluster)
+    assert_converged(cluster)
 
 
 class FullOnce:
-    """An engine that has no room for its first batch."""
+    """An engine whose first write fails with ``DiskFull``."""
 
     def __init__(self, engine: Any) -> None:
         self._engine = engine
@@ -289,8 +289,8 @@ class FullOnce:
         return getattr(self._engine, name)
 
 
-def test_what_was_half_prepared_has_no_part_in_the_new_state() -> None:
-    """Also when the end came before anybody heard that there was no room."""
+def test_half_prepared_engine_is_not_used_for_the_new_state() -> None:
+    """This also holds if the final entry is applied before the failure is reported."""
     cluster, leader = used()
     victim = cluster.machines[2]
     made: list[FullOnce] = []
@@ -313,7 +313,7 @@ def test_what_was_half_prepared_has_no_part_in_the_new_state() -> None:
     victim.worker.queue.release()
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert made
-    alike(cluster)
+    assert_converged(cluster)
 
 
 def test_a_leader_that_dies_before_the_finish_is_committed_leaves_the_old_state() -> None:
@@ -330,24 +330,24 @@ def test_a_leader_that_dies_before_the_finish_is_committed_leaves_the_old_state(
     cluster.run(3.0)
     assert all(map(old, cluster.machines))
     assert answers.calls == 0
-    # Whoever asked asks again, and it is done.
+    # The client retries, and the restore completes.
     assert ask(cluster, cluster.machines[2], [finish]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_what_is_not_sound_is_dropped_everywhere_and_changes_nothing() -> None:
+def test_inconsistent_restore_is_dropped_on_all_nodes() -> None:
     cluster, leader = used()
     assert ask(cluster, leader, pieces([key_row(b"b"), key_row(b"a")])) == [True, None]
     assert ask(cluster, leader, pieces([key_row(b"b"), key_row(b"b")], 1)) == [True, True, None]
-    alike(cluster)
+    assert_converged(cluster)
     assert all(map(old, cluster.machines))
     assert all(m.replica.store.staging() is None for m in cluster.machines)
     assert ask(cluster, leader, pieces(ROWS, 3)) == [True] * 5
 
 
-def test_a_node_that_has_no_room_for_the_new_state_stops() -> None:
-    """It can neither skip the entry nor go on; the others do."""
+def test_node_without_space_at_the_final_entry_stops() -> None:
+    """It can neither apply nor skip the entry. The other nodes continue."""
     cluster, leader, finish = staged()
     victim = cluster.machines[2]
 
@@ -363,7 +363,7 @@ def test_a_node_that_has_no_room_for_the_new_state_stops() -> None:
 
 
 @pytest.mark.parametrize("finished", [False, True])
-def test_a_follower_far_behind_gets_what_is_staged_or_restored(finished: bool) -> None:
+def test_snapshot_carries_the_staged_or_restored_state(finished: bool) -> None:
     cluster, leader = used(log_entries_max=4)
     late = cluster.machines[2]
     cluster.isolate(late)
@@ -377,10 +377,10 @@ def test_a_follower_far_behind_gets_what_is_staged_or_restored(finished: bool) -
     if not finished:
         assert ask(cluster, leader, commands[-1:]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_what_was_prepared_goes_when_a_snapshot_brings_another_restore() -> None:
+def test_prepared_state_is_discarded_when_a_snapshot_brings_another_restore() -> None:
     cluster, leader = used(log_entries_max=4)
     late = cluster.machines[2]
     ask(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
@@ -396,11 +396,11 @@ def test_what_was_prepared_goes_when_a_snapshot_brings_another_restore() -> None
     cluster.until(lambda: late.events("snapshot_loaded"))
     assert ask(cluster, leader, [finish]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_a_stream_to_a_follower_breaks_off_and_begins_again() -> None:
-    """What it reads from is closed once the new state is in place."""
+def test_restore_aborts_an_outgoing_snapshot_which_is_then_retried() -> None:
+    """The engine that the stream reads is closed after the switch."""
     cluster, leader = used(log_entries_max=4)
     late = cluster.machines[2]
     cluster.isolate(late)
@@ -414,11 +414,11 @@ def test_a_stream_to_a_follower_breaks_off_and_begins_again() -> None:
     assert ask(cluster, leader, commands[-1:]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)), 60)
     assert any("replaced" in event["error"] for event in leader.events("snapshot_send_failed"))
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_a_stream_that_ends_during_a_rebuild_is_not_taken() -> None:
-    """Two states would be put in the store's place."""
+def test_snapshot_that_completes_during_a_rebuild_is_rejected() -> None:
+    """Otherwise two states would replace the store concurrently."""
     cluster, _leader, _finish = staged()
     follower = cluster.machines[1]
     receiver = follower.replica.receiver
@@ -434,25 +434,25 @@ def test_a_stream_that_ends_during_a_rebuild_is_not_taken() -> None:
     assert len(heard) == 1
     assert heard[0] is not None
     assert not follower.replica.applier.loading
-    assert not receiver.begin(hello, follower.replica.raft.term, meta), "and none begins"
+    assert not receiver.begin(hello, follower.replica.raft.term, meta), "no new stream is accepted"
 
 
-def test_what_nobody_goes_on_with_is_given_up() -> None:
+def test_leader_drops_an_idle_restore() -> None:
     cluster, leader = used(restore_idle_s=20.0)
     commands = pieces(ROWS, 3)
     ask(cluster, leader, commands[:2])
     cluster.run(15.0)
     ask(cluster, leader, commands[2:3])
     cluster.run(15.0)
-    assert leader.replica.store.staging() == (RESTORE, 3), "somebody goes on"
+    assert leader.replica.store.staging() == (RESTORE, 3), "a new piece resets the idle timer"
     cluster.until(lambda: leader.replica.store.staging() is None, 60)
     assert leader.events("restore_given_up")
     assert ask(cluster, leader, commands[3:]) == [False, False]
-    alike(cluster)
+    assert_converged(cluster)
 
 
-def test_a_long_restore_ends_no_session() -> None:
-    """Its owner renews it all the time, and nobody can answer."""
+def test_sessions_do_not_expire_during_a_long_restore() -> None:
+    """The client keeps renewing its session while the final entry is being applied."""
     cluster, leader = used()
     session = SessionCreate(HOLDER, "", "n1", 0, RELEASE, "10s", 10 * 10**9, (), ())
     ask(cluster, leader, [session])
@@ -467,8 +467,8 @@ def test_a_long_restore_ends_no_session() -> None:
 
 
 @pytest.mark.slow
-def test_restored_sessions_have_their_time_in_full_and_then_end() -> None:
-    """RC-61. Twice their TTL, by the leader's clock, from the restore on."""
+def test_restored_sessions_expire_after_their_full_ttl() -> None:
+    """RC-61: they expire twice their TTL after the restore, by the leader's clock."""
     cluster, leader = used()
     session = SessionCreate(ONE, "", "n1", 0, RELEASE, "10s", 10 * 10**9, (), ())
     ask(cluster, leader, [session])
@@ -483,12 +483,12 @@ def test_restored_sessions_have_their_time_in_full_and_then_end() -> None:
     assert freed is not None
     assert freed.session == ""
     assert {event["session"] for event in leader.events("session_expired")} == {HOLDER}
-    alike(cluster)
+    assert_converged(cluster)
 
 
 @pytest.mark.slow
 def test_a_restored_session_of_a_foreign_node_stays_for_a_minute() -> None:
-    """As long as Consul takes to notice that its node is not there."""
+    """Consul takes that long to notice that the node is gone."""
     cluster, leader = used()
     raw, _ = session_row()
     foreign = Session(HOLDER, "", "elsewhere", 0, RELEASE, "", 0, ("serfHealth",), (), 1, 1)
@@ -496,15 +496,13 @@ def test_a_restored_session_of_a_foreign_node_stays_for_a_minute() -> None:
     cluster.run(55.0)
     assert leader.replica.store.session(HOLDER) is not None
     cluster.until(lambda: leader.replica.store.session(HOLDER) is None, 20)
-    alike(cluster)
+    assert_converged(cluster)
 
 
 @pytest.mark.parametrize("slow", [0, 1, 2])
 @pytest.mark.parametrize("recovers", [True, False])
-def test_the_last_entry_waits_until_the_voters_have_built_the_pieces_in(
-    slow: int, recovers: bool
-) -> None:
-    """Else everybody's writes, or the reads of one node, wait for that. But not for one that is stuck."""
+def test_final_entry_waits_until_the_voters_have_prepared(slow: int, recovers: bool) -> None:
+    """Otherwise all writes, or one node's reads, would wait for that work. A stuck voter times out."""
     cluster = Cluster(3)
     for machine in cluster.machines:
         machine.level = 1
@@ -586,7 +584,7 @@ def test_move_of_deferred_keys_pauses_for_space_and_survives_a_crash(then: str) 
         follower.start()
         assert restored(follower)
     cluster.until(lambda: all(map(restored, cluster.machines)), 1.0)
-    alike(cluster)
+    assert_converged(cluster)
 
 
 @pytest.mark.parametrize(("ttl_ns", "is_rejected"), [(0, False), (10**12, True)])

@@ -1,4 +1,4 @@
-"""Snapshots between nodes: streams out and in, whatever breaks (RC-36 to RC-41, RC-70)."""
+"""Sending and receiving Raft snapshots, including failures at each step (RC-36 to RC-41, RC-70)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ from tests.replica.harness import Answers, Cluster, Machine
 
 
 def behind(count: int = 3, **settings: Any) -> tuple[Cluster, Machine, Machine]:
-    """A cluster whose last member missed what the leader has compacted away, and is still cut off."""
+    """Return a cluster, its leader, and a partitioned follower that is behind the leader's compacted
+    log.
+    """
     cluster = Cluster(count, log_entries_max=10, **settings).found()
     leader, late = cluster.led_by(0), cluster.machines[-1]
     cluster.isolate(late)
@@ -33,7 +35,7 @@ def behind(count: int = 3, **settings: Any) -> tuple[Cluster, Machine, Machine]:
 
 
 def until_loading(cluster: Cluster, late: Machine) -> None:
-    """Up to where the snapshot is whole on the disk, and the next job loads it."""
+    """Run until the snapshot is complete on disk and the worker's next job would load it."""
     while late.snapshots.whole is None:
         cluster.run(0.05)
         late.worker.queue.release(1)
@@ -48,7 +50,7 @@ def caught_up(leader: Machine, late: Machine) -> bool:
     )
 
 
-def test_a_follower_far_behind_gets_a_snapshot_and_goes_on() -> None:
+def test_follower_behind_the_log_catches_up_by_snapshot() -> None:
     cluster, leader, late = behind()
     cluster.network.heal()
     cluster.until(lambda: caught_up(leader, late))
@@ -60,7 +62,7 @@ def test_a_follower_far_behind_gets_a_snapshot_and_goes_on() -> None:
 
 
 def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded() -> None:
-    """RC-38. Stale reads go on, from the engine that was there."""
+    """RC-38. Stale reads continue from the old engine."""
     cluster, _leader, late = behind()
     late.worker.queue.hold = True
     cluster.network.heal()
@@ -83,7 +85,7 @@ def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded()
 
 
 def test_the_old_engine_is_closed_only_after_the_new_one_is_in_place() -> None:
-    """A stale read between the two would meet a closed engine."""
+    """Otherwise a stale read between the two steps would use a closed engine."""
     cluster, leader, late = behind()
     old = late.replica.store.engine
     order: list[str] = []
@@ -111,7 +113,7 @@ def test_the_old_engine_is_closed_only_after_the_new_one_is_in_place() -> None:
 
 
 def test_a_leader_that_loads_a_snapshot_has_none_to_send() -> None:
-    """Its log begins after what its store holds; it stopped on an assertion here."""
+    """Its log begins after the applied index of its store."""
     cluster, _leader, late = behind()
     late.worker.queue.hold = True
     cluster.network.heal()
@@ -125,14 +127,14 @@ def test_a_leader_that_loads_a_snapshot_has_none_to_send() -> None:
 
 
 @pytest.mark.parametrize("step", ["begin", "write", "commit"])
-def test_a_snapshot_that_does_not_fit_is_dropped_and_the_node_goes_on(step: str) -> None:
-    """RC-70: not a crash loop. It is tried again, but not without a pause."""
+def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(step: str) -> None:
+    """RC-70: there is no crash loop. The leader retries after a pause."""
     cluster, leader, late = behind()
     late.snapshots.fail[step] = DiskFull("no space left")
     cluster.network.heal()
     began, asked = cluster.world.now, len(leader.events("snapshot_needed"))
     cluster.until(lambda: len(leader.events("snapshot_send_failed")) >= 3)
-    assert len(leader.events("snapshot_needed")) - asked <= 6, "nor does the log fill with it"
+    assert len(leader.events("snapshot_needed")) - asked <= 6, "retries do not flood the log"
     assert cluster.world.now - began >= 2 * leader.settings.snapshot_pause_s
     assert late.fatal is None
     assert not late.replica.applier.loading or step == "commit"
@@ -144,8 +146,8 @@ def test_a_snapshot_that_does_not_fit_is_dropped_and_the_node_goes_on(step: str)
 
 
 @pytest.mark.parametrize("step", ["write", "commit", "discard"])
-def test_a_disk_that_fails_under_a_snapshot_stops_the_node(step: str) -> None:
-    """RC-8."""
+def test_disk_failure_while_receiving_stops_the_node(step: str) -> None:
+    """RC-8: a failed write is never retried."""
     cluster, _leader, late = behind()
     late.snapshots.fail[step] = DiskFailed("input/output error")
     cluster.network.heal()
@@ -153,7 +155,7 @@ def test_a_disk_that_fails_under_a_snapshot_stops_the_node(step: str) -> None:
     assert isinstance(late.fatal, DiskFailed)
 
 
-def test_a_worker_that_refuses_ends_the_stream_and_nothing_else() -> None:
+def test_rejected_worker_job_ends_only_the_stream() -> None:
     cluster, leader, late = behind()
     late.worker.refusal = Overloaded("too many jobs")
     cluster.network.heal()
@@ -163,7 +165,7 @@ def test_a_worker_that_refuses_ends_the_stream_and_nothing_else() -> None:
     cluster.until(lambda: caught_up(leader, late))
 
 
-def test_a_node_that_is_nearly_full_takes_no_snapshot() -> None:
+def test_nearly_full_node_rejects_a_snapshot() -> None:
     cluster, leader, late = behind()
     late.replica.write_refusal = "1 MiB free"
     cluster.network.heal()
@@ -174,7 +176,7 @@ def test_a_node_that_is_nearly_full_takes_no_snapshot() -> None:
 
 
 def test_a_leader_whose_own_store_cannot_be_read_stops() -> None:
-    """RC-71: else it would send broken streams for ever."""
+    """RC-71: otherwise it would send broken streams forever."""
     cluster, leader, _late = behind()
 
     class Broken:
@@ -199,7 +201,7 @@ def test_a_leader_whose_own_store_cannot_be_read_stops() -> None:
 
 
 class Dumps:
-    """Counts what is opened and closed."""
+    """Counts the dumps of a store that are opened and closed."""
 
     def __init__(self, machine: Machine) -> None:
         self.open = self.closed = 0
@@ -228,7 +230,7 @@ class Dumps:
 
 @pytest.mark.parametrize("trouble", ["none", "refused", "cut", "no_space"])
 def test_a_dump_is_closed_exactly_once_however_the_stream_ends(trouble: str) -> None:
-    """An open one keeps the engine's directory locked."""
+    """An open dump keeps the engine's directory locked."""
     cluster, leader, late = behind(snapshot_pause_s=100.0)
     dumps = Dumps(leader)
     if trouble == "refused":
@@ -246,7 +248,7 @@ def test_a_dump_is_closed_exactly_once_however_the_stream_ends(trouble: str) -> 
 
 
 def test_a_deposed_leader_ends_its_stream() -> None:
-    """Nobody needs it any more, and it keeps the next leader's out."""
+    """The stream is useless, and it would block the next leader's."""
     cluster, leader, late = behind()
     leader.worker.queue.hold = True
     cluster.network.heal()
@@ -276,7 +278,7 @@ def test_a_deposed_leader_ends_its_stream() -> None:
 
 
 class Receiving:
-    """One member that hears of snapshots from two leaders."""
+    """A follower that receives snapshot streams from two leaders."""
 
     def __init__(self) -> None:
         self.cluster = Cluster(3).found()
@@ -316,13 +318,13 @@ def test_a_newer_leaders_stream_replaces_an_older_ones(receiving: Receiving) -> 
     assert r.chunk(0) is None
     assert not r.receiver.begin(r.hellos[1], r.term, r.meta), "one at a time in one term"
     assert r.receiver.begin(r.hellos[1], r.term + 1, r.meta)
-    assert isinstance(r.chunk(0), PeerUnreachable), "the old one is told"
-    assert isinstance(r.end(0, ok=False), PeerUnreachable), "and does not end the new one"
+    assert isinstance(r.chunk(0), PeerUnreachable), "the old sender gets an error"
+    assert isinstance(r.end(0, ok=False), PeerUnreachable), "it cannot end the new stream"
     assert r.chunk(1) is None
     assert r.node.snapshots.log == ["begin", "write", "abort", "begin", "write"]
 
 
-def test_a_stream_of_a_term_that_has_passed_is_ended_at_its_next_chunk(
+def test_stream_of_an_old_term_fails_at_its_next_chunk(
     receiving: Receiving,
 ) -> None:
     r = receiving
@@ -335,7 +337,7 @@ def test_a_stream_of_a_term_that_has_passed_is_ended_at_its_next_chunk(
     assert r.receiver.begin(r.hellos[1], r.term + 1, r.meta)
 
 
-def test_a_stream_that_broke_off_leaves_nothing_and_the_next_may_begin(
+def test_aborted_stream_is_discarded_and_the_next_is_accepted(
     receiving: Receiving,
 ) -> None:
     r = receiving
@@ -346,7 +348,7 @@ def test_a_stream_that_broke_off_leaves_nothing_and_the_next_may_begin(
     assert r.receiver.begin(r.hellos[0], r.term, r.meta)
 
 
-def test_what_brings_nothing_is_refused(receiving: Receiving) -> None:
+def test_outdated_snapshot_is_rejected(receiving: Receiving) -> None:
     r = receiving
     commit = r.node.replica.raft.log.commit_index
     held = SnapshotMeta(LogId(commit, r.term), r.meta.membership)
@@ -354,10 +356,10 @@ def test_what_brings_nothing_is_refused(receiving: Receiving) -> None:
     assert not r.receiver.begin(r.hellos[0], r.term - 1, r.meta)
 
 
-def test_a_snapshot_that_the_core_does_not_need_any_more_is_dropped(
+def test_snapshot_that_the_core_no_longer_needs_is_dropped(
     receiving: Receiving,
 ) -> None:
-    """The term passed while its last bytes were synced: ``loading`` must not stay."""
+    """The term ends while the file is synced. ``loading`` must be reset."""
     r = receiving
     assert r.receiver.begin(r.hellos[0], r.term, r.meta)
     assert r.chunk(0) is None
@@ -376,7 +378,9 @@ def test_a_snapshot_that_the_core_does_not_need_any_more_is_dropped(
 
 
 def test_the_hard_state_is_saved_before_the_log_is_reset(receiving: Receiving) -> None:
-    """A crash in between would leave a log of a later term than the hard state: unreadable (RC-37)."""
+    """A crash in between would leave a log with a later term than the hard state, which is invalid
+    (RC-37).
+    """
     r = receiving
     term = Term(r.term + 3)
     meta = SnapshotMeta(LogId(Index(50), Term(r.term + 2)), r.meta.membership)
@@ -384,13 +388,13 @@ def test_the_hard_state_is_saved_before_the_log_is_reset(receiving: Receiving) -
     r.node.journal.calls.clear()
     r.node.replica.step_snapshot(InstallSnapshot(NodeId("n1"), NodeId("n2"), term, meta))
     assert r.node.journal.calls[:2] == ["save+state", "reset"]
-    r.node.journal.queue.release(2)  # the fake journal looks at the terms, as a start would
+    r.node.journal.queue.release(2)  # the fake journal checks the terms, as a restart would
     assert r.node.hard_state == HardState(term, None)
     assert r.node.base.last == meta.last
 
 
-def test_a_log_position_that_was_skipped_leaves_its_writes_unknown() -> None:
-    """RC-58: whether they are part of the snapshot cannot be told from here."""
+def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
+    """RC-58: this node cannot determine whether the snapshot includes them."""
     cluster = Cluster(3).found()
     n0 = cluster.led_by(0)
     cluster.isolate(n0)
@@ -407,7 +411,7 @@ def test_a_log_position_that_was_skipped_leaves_its_writes_unknown() -> None:
     assert committed.effect == "unknown"
 
 
-def test_a_snapshot_of_another_position_than_it_said_stops_the_node() -> None:
+def test_snapshot_with_a_wrong_index_stops_the_node() -> None:
     cluster, leader, late = behind()
     cluster.network.heal()
     cluster.until(lambda: late.snapshots.whole)
@@ -428,8 +432,8 @@ def test_a_learner_gets_its_first_state_by_a_snapshot() -> None:
     assert leader.replica.raft.membership.member(NodeId("n9")) == Member(NodeId("n9"), "n9", "n9:1")
 
 
-def test_readiness_can_say_how_far_the_copying_is() -> None:
-    """It may take minutes, and looks like nothing from outside."""
+def test_status_reports_the_progress_of_a_snapshot() -> None:
+    """A transfer may take minutes, during which the node would otherwise appear stuck."""
     cluster = Cluster(2).found()
     cluster.led_by(0)
     replica, sender = cluster.machines[1].replica, cluster.machines[0].transport.hello

@@ -1,4 +1,4 @@
-"""Everything replaced by an archive's content: staged, checked, put in place at one index (decision 0009)."""
+"""A restore stages and validates an archive's content, and switches to it at one index (decision 0009)."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ BEFORE: list[Command] = [
 
 @pytest.fixture
 def used(store: Store, new_engine: NewEngine) -> Store:
-    """A store with a past, over each kind of engine."""
+    """Return a store with existing data and history, for each kind of engine."""
     apply(store, BEFORE, new_engine)
     return store
 
@@ -79,12 +79,12 @@ def test_a_restore_replaces_everything_at_its_own_index(used: Store, new_engine:
     assert [s.session_id for s in used.sessions()] == [HOLDER]
     assert list_held(used, HOLDER) == [b"b"]
     assert used.lock_delay(b"late") == (index, 10**9)
-    assert changes == [(index, b"", True)], "everybody hears of it"
+    assert changes == [(index, b"", True)], "all watchers are notified"
     assert check(used) == []
     assert (used.restored_index, used.kv_index(), used.session_index()) == (index, index, index)
 
 
-def test_indexes_of_the_past_are_kept_and_those_of_the_future_become_the_restores(
+def test_lower_indexes_are_kept_and_higher_ones_become_the_restore_index(
     used: Store, new_engine: NewEngine
 ) -> None:
     apply(used, pieces(ROWS), new_engine)
@@ -99,10 +99,8 @@ def test_indexes_of_the_past_are_kept_and_those_of_the_future_become_the_restore
     assert (session.create_index, session.modify_index) == (1, 4)
 
 
-def test_the_index_of_a_read_never_falls_below_the_restores(
-    used: Store, new_engine: NewEngine
-) -> None:
-    """A watcher of ``a`` knew 21, and the restored one is of 3 (RC-64)."""
+def test_read_index_is_at_least_the_restore_index(used: Store, new_engine: NewEngine) -> None:
+    """A watcher of ``a`` has seen index 21, and the restored key has index 3 (RC-64)."""
     apply(used, pieces(ROWS), new_engine)
     index = used.applied_index
     a = used.get(b"a")
@@ -122,7 +120,7 @@ def test_the_index_of_a_read_never_falls_below_the_restores(
     view.close()
 
 
-def test_what_is_staged_is_seen_by_nobody(used: Store, new_engine: NewEngine) -> None:
+def test_staged_rows_are_invisible(used: Store, new_engine: NewEngine) -> None:
     keys, digest, count = list_keys(used), used.digest, used.count()
     kv_index, session_index = used.kv_index(), used.session_index()
     apply(used, pieces(ROWS)[:-1], new_engine)
@@ -132,9 +130,7 @@ def test_what_is_staged_is_seen_by_nobody(used: Store, new_engine: NewEngine) ->
     assert check(used) == []
 
 
-def test_what_the_cluster_knows_about_itself_and_what_was_done_once_stay(
-    used: Store, new_engine: NewEngine
-) -> None:
+def test_events_and_idempotency_keys_survive_a_restore(used: Store, new_engine: NewEngine) -> None:
     events = used.events()
     apply(used, pieces(ROWS), new_engine)
     assert used.events() == events
@@ -142,11 +138,11 @@ def test_what_the_cluster_knows_about_itself_and_what_was_done_once_stay(
         used, [Idempotent(b"retry", bytes(16), 100, 4096, KvSet(b"old/once", b"v"))], new_engine
     )
     assert values == [True]
-    assert used.get(b"old/once") is None, "it had been done, and is not done again"
+    assert used.get(b"old/once") is None, "the retried write is not executed again"
     assert check(used) == []
 
 
-def test_history_begins_anew(used: Store, new_engine: NewEngine) -> None:
+def test_history_starts_again(used: Store, new_engine: NewEngine) -> None:
     apply(used, pieces(ROWS), new_engine)
     assert used.history_floor() == used.applied_index
     assert used.meta.history_rows == 0
@@ -155,18 +151,18 @@ def test_history_begins_anew(used: Store, new_engine: NewEngine) -> None:
     assert check(used) == []
 
 
-def test_a_key_with_a_time_to_live_has_it_in_full_again(used: Store, new_engine: NewEngine) -> None:
+def test_key_ttl_starts_again(used: Store, new_engine: NewEngine) -> None:
     told: list[tuple[bytes, int, int]] = []
     used.listeners[TtlChange] = lambda *what: told.append(what)
     apply(used, pieces(ROWS), new_engine)
-    assert told == [(b"", 0, 0)], "any may have changed"
+    assert told == [(b"", 0, 0)], "any TTL may have changed"
     assert check(used) == []
     pair = used.get(b"c/d")
     assert pair is not None
     assert pair.value == b"3"
 
 
-def test_the_store_goes_on_as_usual(used: Store, new_engine: NewEngine) -> None:
+def test_store_accepts_commands_after_a_restore(used: Store, new_engine: NewEngine) -> None:
     apply(used, pieces(ROWS), new_engine)
     values = apply(
         used,
@@ -195,7 +191,9 @@ def piece(number: int, restore_id: str = RESTORE) -> RestorePiece:
     return RestorePiece(restore_id, number, encode_rows([key_row(b"k%d" % number)]))
 
 
-def test_pieces_may_come_twice_and_not_out_of_order(store: Store, new_engine: NewEngine) -> None:
+def test_repeated_piece_is_accepted_but_a_gap_is_rejected(
+    store: Store, new_engine: NewEngine
+) -> None:
     commands = [
         piece(0),
         piece(0),
@@ -210,7 +208,7 @@ def test_pieces_may_come_twice_and_not_out_of_order(store: Store, new_engine: Ne
     assert list_keys(store) == [b"k0", b"k1"]
 
 
-def test_a_finish_may_come_twice(store: Store, new_engine: NewEngine) -> None:
+def test_repeated_final_entry_changes_nothing(store: Store, new_engine: NewEngine) -> None:
     apply(store, [piece(0), RestoreFinish(RESTORE, 1), KvSet(b"later", b"v")], new_engine)
     assert apply(store, [RestoreFinish(RESTORE, 1)], new_engine) == [True]
     assert store.get(b"later") is not None, "the second one changed nothing"
@@ -225,7 +223,7 @@ def test_the_newest_restore_wins(store: Store, new_engine: NewEngine) -> None:
     assert apply(store, [RestoreFinish(RESTORE, 2)], new_engine) == [False]
 
 
-def test_a_restore_that_is_given_up_leaves_nothing(store: Store, new_engine: NewEngine) -> None:
+def test_dropped_restore_leaves_no_pieces(store: Store, new_engine: NewEngine) -> None:
     apply(store, [piece(0), piece(1), RestoreDrop(OTHER)], new_engine)
     assert store.staging() == (RESTORE, 2)
     assert apply(store, [RestoreDrop(RESTORE), RestoreDrop(RESTORE)], new_engine) == [True, True]
@@ -234,9 +232,9 @@ def test_a_restore_that_is_given_up_leaves_nothing(store: Store, new_engine: New
     assert apply(store, [piece(1), RestoreFinish(RESTORE, 2)], new_engine) == [False, False]
 
 
-def test_a_due_finish_cannot_be_applied_like_others(store: Store, new_engine: NewEngine) -> None:
+def test_due_final_entry_cannot_be_applied_in_a_batch(store: Store, new_engine: NewEngine) -> None:
     apply(store, [piece(0)], new_engine)
-    with pytest.raises(InvariantBroken, match="like others"):
+    with pytest.raises(InvariantBroken, match="in a batch"):
         store.apply_batch([(2, RestoreFinish(RESTORE, 1))])
     assert store.applied_index == 1
 
@@ -260,7 +258,7 @@ def test_staging_and_the_last_restore_are_part_of_a_snapshot(
 
 
 def test_both_engines_and_any_pieces_give_the_same_state() -> None:
-    """Results depend on the entries alone (RC-28)."""
+    """The result depends only on the log entries (RC-28)."""
     digests = set()
     for each in (1, 2, 5):
         store = Store(MemoryEngine())
@@ -274,10 +272,10 @@ def test_both_engines_and_any_pieces_give_the_same_state() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_was_prepared_the_engine_holds_the_same_bytes(
+def test_result_does_not_depend_on_how_much_was_prepared(
     used: Store, new_engine: NewEngine, seed: int
 ) -> None:
-    """Nodes prepare in different portions, and released ones nothing (RC-28)."""
+    """Nodes prepare in different portions, and released versions prepare nothing (RC-28)."""
     rng = random.Random(seed)
     rows = [
         session_row(index=rng.choice((4, 10**9))),
@@ -315,7 +313,7 @@ def test_whatever_was_prepared_the_engine_holds_the_same_bytes(
     assert bool(outcomes[0][0]) == (seed % 4 == 3)
 
 
-# --- what is not sound -------------------------------------------------------------------------
+# --- inconsistent and corrupt pieces ----------------------------------------------------------
 
 UNSOUND: dict[str, list[Row]] = {
     "a key twice": [key_row(b"a"), key_row(b"a")],
@@ -327,18 +325,18 @@ UNSOUND: dict[str, list[Row]] = {
 
 
 @pytest.mark.parametrize("rows", UNSOUND.values(), ids=UNSOUND)
-def test_what_contradicts_itself_is_refused(store: Store, rows: list[Row]) -> None:
+def test_inconsistent_rows_are_rejected(store: Store, rows: list[Row]) -> None:
     commands = pieces(rows)
     finish = commands.pop()
     assert isinstance(finish, RestoreFinish)
     apply(store, [KvSet(b"kept", b"v"), *commands], MemoryEngine)
     fresh = MemoryEngine()
     assert Rebuild(fresh, 0).finish(store.engine.snapshot(), store.applied_index + 1, finish)
-    assert fresh.get(META_KEY) is None, "not a store, and so never taken for one"
+    assert fresh.get(META_KEY) is None, "without a meta record it cannot be opened as a store"
 
 
-def test_what_is_of_a_newer_version_stops_the_node(store: Store) -> None:
-    """RC-29: others may understand it, so that refusing it would be a divergence."""
+def test_rows_of_a_newer_version_stop_the_node(store: Store) -> None:
+    """RC-29: other nodes may understand the rows, so rejecting them would make this node diverge."""
     apply(
         store,
         [RestorePiece(RESTORE, 0, encode_rows([(TOMBSTONES + b"x", bytes(40))]))],
@@ -349,7 +347,7 @@ def test_what_is_of_a_newer_version_stops_the_node(store: Store) -> None:
 
 
 @pytest.mark.parametrize("damage", ["missing", "flipped", "extra"])
-def test_a_damaged_piece_stops_the_node(store: Store, damage: str) -> None:
+def test_corrupt_piece_stops_the_node(store: Store, damage: str) -> None:
     commands = pieces([key_row(b"%02d" % number) for number in range(6)])
     finish = commands.pop()
     assert isinstance(finish, RestoreFinish)
@@ -365,8 +363,8 @@ def test_a_damaged_piece_stops_the_node(store: Store, damage: str) -> None:
         Rebuild(MemoryEngine(), 0).finish(store.engine.snapshot(), 9, finish)
 
 
-def test_a_delay_of_a_longer_life_begins_anew(store: Store) -> None:
-    """RC-62: it may be lengthened, never shortened."""
+def test_lock_delay_starts_again(store: Store) -> None:
+    """RC-62: a lock-delay may get longer, never shorter."""
     apply(store, [KvSet(b"x", b"v"), *pieces([delay_row(b"k", 60 * 10**9)])], MemoryEngine)
     assert store.lock_delay(b"k") == (store.applied_index, 60 * 10**9)
     assert store.delays_bound(10**6, 10) == store.applied_index
