@@ -3,9 +3,9 @@
 The deep tests of each law stand beside the code, as listed; a test below makes sure that they exist.
 
 - a crash between a snapshot's rename and the cut of the log leaves a gap (PySyncObj)
-    tests/replica/state/test_recovery.py::test_the_machine_may_stop_at_any_step
-    tests/replica/state/test_recovery.py::test_the_machine_may_stop_again_at_any_step_of_the_start
-    tests/replica/state/test_recovery.py::test_the_process_may_die_between_any_two_completions
+    tests/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_installation_is_recovered
+    tests/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_recovery_is_recovered
+    tests/replica/state/test_recovery.py::test_crash_between_any_two_disk_operations_is_recovered
     tests/corruption/test_compaction_crashes.py::test_a_power_cut_at_any_step_leaves_a_log_and_a_store_that_meet
     tests/disk/test_journal_crashes.py::test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found
 - after a full restart nothing is committed any more (raftos)
