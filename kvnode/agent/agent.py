@@ -215,7 +215,7 @@ class Agent:
             reserve = reserve_bytes(volume_bytes(config.data_dir))
 
             def measured(free: int) -> None:
-                replica.is_reserve_free = free >= reserve
+                replica.node.is_reserve_free = free >= reserve
 
             replica.restorer.volume = Volume(data_dir.free_bytes, reserve)
             space = DiskSpaceMonitor(

@@ -603,7 +603,7 @@ def test_pieces_are_rejected_only_while_the_reserve_is_in_use(is_reserve_free: b
     cluster, leader, _ = tight()
     for machine in cluster.machines:
         machine.replica.write_refusal = "the volume is nearly full"
-        machine.replica.is_reserve_free = is_reserve_free
+        machine.replica.node.is_reserve_free = is_reserve_free
     answers = leader.ask(pieces(ROWS)[0])
     cluster.until(lambda: answers.calls)
     assert isinstance(answers.error, DiskNearlyFull) != is_reserve_free
