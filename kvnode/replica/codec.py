@@ -30,10 +30,10 @@ PAIRS_AT_ONCE: Final = 2000
 _packer = msgpack.Packer(use_bin_type=True)
 _pack = _packer.pack
 
-_AROUND: Final = (Idempotent, Permitted)
+_WRAPPERS: Final = (Idempotent, Permitted)
 """Commands that wrap another command in their ``command`` field."""
-_INNER_AT: Final = {kind: kind._fields.index("command") for kind in _AROUND}
-_TOUCHED: Final = frozenset(kind for kind in NUMBERS if kind not in _AROUND and is_touched(kind))
+_INNER_AT: Final = {kind: kind._fields.index("command") for kind in _WRAPPERS}
+_TOUCHED: Final = frozenset(kind for kind in NUMBERS if kind not in _WRAPPERS and is_touched(kind))
 MAY_BE_NEW: Final = (
     _TOUCHED | {Permitted} | ({Idempotent} if _TOUCHED & IDEMPOTENT_KINDS else frozenset())
 )
@@ -60,7 +60,7 @@ def encode(command: Command) -> bytes:
 
 def _parts(command: Command) -> tuple[Any, ...]:
     kind = type(command)
-    if kind in _AROUND:
+    if kind in _WRAPPERS:
         at = _INNER_AT[kind]
         newer = command[at + 1 :]  # omitted while empty, so that older nodes can decode the entry
         return NUMBERS[kind], *command[:at], _parts(command[at]), *(newer if any(newer) else ())
@@ -92,7 +92,7 @@ def _build(parts: tuple[Any, ...]) -> Command:
         raise VersionTooOld(
             f"the log holds a command of type {number}, unknown to this version: upgrade this node"
         )
-    if build in _AROUND:
+    if build in _WRAPPERS:
         at = _INNER_AT[build]
         inner = fields[at] if at < len(fields) else None
         if not isinstance(inner, tuple) or inner[:1] in _NEVER_INSIDE[build]:

@@ -36,7 +36,7 @@ from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import PendingRequests
-from kvnode.replica.requests.precomputer import Preparer
+from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.restoring import Restorer
 from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
@@ -54,7 +54,7 @@ class Driver:
         forwarder: Forwarder,
         deletions: LargeDeletions,
         applier: Applier,
-        preparer: Preparer,
+        precomputer: Precomputer,
         restorer: Restorer,
         sender: SnapshotSender,
         receiver: SnapshotReceiver,
@@ -71,7 +71,7 @@ class Driver:
         self._forwarder = forwarder
         self._deletions = deletions
         self._applier = applier
-        self._preparer = preparer
+        self._precomputer = precomputer
         self._restorer = restorer
         self._sender = sender
         self._receiver = receiver
@@ -123,8 +123,8 @@ class Driver:
             self._renewals.flush()
             self._dispatcher.flush()
             self._drain()
-            self._dispatcher.answer_reads()
-            self._renewals.answer()
+            self._dispatcher.complete_reads()
+            self._renewals.complete_ready()
             self._send_outbox()
             self._notice_changes()
             self._save()
@@ -144,7 +144,7 @@ class Driver:
                 break
             self._handle(self._node.raft.ready(apply=apply))
         if not self._node.stopped:
-            self._preparer.resume()
+            self._precomputer.resume()
 
     def _handle(self, ready: Ready) -> None:
         """Save, send, apply and serve reads, as the contract of ``raft.rawnode`` requires."""
@@ -241,5 +241,5 @@ class Driver:
             self._known_membership = raft.membership
             self._peers.refresh()
             self._rollback.members_changed()
-        if self._node.is_leader and not raft.is_transferring and self._dispatcher.can_go_on:
+        if self._node.is_leader and not raft.is_transferring and self._dispatcher.can_dispatch:
             self._node.wake()  # the leader can now accept requests that are still queued

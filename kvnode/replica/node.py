@@ -107,7 +107,7 @@ class Node:
             self.is_cycle_due = True
             self.scheduler.call_soon(self.run_cycle)
 
-    def work_on(self, work: Steps[Any]) -> Job | None:
+    def run_slice(self, work: Steps[Any]) -> Job | None:
         """Run sliced work on the store for one time budget; see ``steps.take_share``."""
         return take_share(work, self.settings.apply_steps_max, self._share.has_time)
 

@@ -74,11 +74,11 @@ from kvnode.replica.requests.forwarding import Forwarder, serve_writes
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import PendingRequests
-from kvnode.replica.requests.precomputer import Preparer
+from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import Method, Service
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.applier import Applier
-from kvnode.replica.state.digest_check import Comparison
+from kvnode.replica.state.digest_check import DigestChecker
 from kvnode.replica.state.history import HistoryKeeper
 from kvnode.replica.state.housekeeping import Upkeep
 from kvnode.replica.state.recovery import recover
@@ -199,10 +199,10 @@ class Replica:
             before_membership=lambda: self.sessions.members_changed(),
             applied=self._applied,
         )
-        self.preparer = Preparer(
+        self.precomputer = Precomputer(
             node, lambda: self.applier.is_busy or self.applier.is_replacing_store
         )
-        self.comparison = Comparison(node, self.applier)
+        self.digest_checker = DigestChecker(node, self.applier)
         self.sender = SnapshotSender(node, self.applier)
         self.receiver = SnapshotReceiver(
             node,
@@ -285,7 +285,7 @@ class Replica:
 
     def _build_dispatch(self, node: Node) -> None:
         """Build the components that pass pending requests to the Raft core or to the leader."""
-        self.deletions = LargeDeletions(node, self.pending, self.preparer, self.book.hello_of)
+        self.deletions = LargeDeletions(node, self.pending, self.precomputer, self.book.hello_of)
         self.forwarder = Forwarder(
             node.settings,
             self.pending,
@@ -327,7 +327,7 @@ class Replica:
             forwarder=self.forwarder,
             deletions=self.deletions,
             applier=self.applier,
-            preparer=self.preparer,
+            precomputer=self.precomputer,
             restorer=self.restorer,
             sender=self.sender,
             receiver=self.receiver,
@@ -414,11 +414,11 @@ class Replica:
             "upgrade": self.upgrade.serve_upgrade,
             "pod": self._serve_pod,
             "value": self._serve_value,
-            "digest": self.comparison.serve_digest,
-            "diverged": self.comparison.serve_diverged,
+            "digest": self.digest_checker.serve_digest,
+            "diverged": self.digest_checker.serve_diverged,
             "has_room": self.handover.serve_has_room,
-            "prepare": self.preparer.serve_prepare,
-            "prepare_command": self.preparer.serve_prepare_command,
+            "prepare": self.precomputer.serve_prepare,
+            "prepare_command": self.precomputer.serve_prepare_command,
             "restore_prepared": lambda _sender, _payload, done: self._when_restore_prepared(done),
         }
 
@@ -515,20 +515,21 @@ class Replica:
 
     def status(self) -> Status:
         """Return this node's current status."""
+        node = self.node
         copying = self.receiver.progress
         return describe(
-            self.node,
+            node,
             self.book,
             self.contact,
             self.lag,
             copying=copying,
             problems=(
-                self.comparison.alarm,
-                VOLUME_FULL if self.node.is_volume_full else "",
-                self.node.write_refusal,
+                self.digest_checker.alarm,
+                VOLUME_FULL if node.is_volume_full else "",
+                node.write_refusal,
                 copying,
                 self.scaling.problem,
-                "" if self.node.cluster_id else self.formation.reason,
+                "" if node.cluster_id else self.formation.reason,
             ),
         )
 
@@ -536,44 +537,47 @@ class Replica:
 
     def start(self) -> None:
         """Start ticking, connect to peers, and bootstrap or join a cluster if necessary."""
-        self.node.state = "running" if self.node.cluster_id else "joining"
-        if not self.node.cluster_id and self.node.settings.bootstrap_expect:
-            self.node.state = "bootstrapping"
+        node = self.node
+        node.state = "running" if node.cluster_id else "joining"
+        if not node.cluster_id and node.settings.bootstrap_expect:
+            node.state = "bootstrapping"
         if self.applier.loading:
             self.receiver.discard_loaded()
         self.peers.refresh()
         self.formation.start()
-        if self.node.raft.membership.voters == {self.node.raft.id}:
-            self.node.raft.campaign()
-        self._ticked_at = self.node.scheduler.time()
-        self.node.scheduler.call_later(self.node.settings.tick_s, self._tick)
-        self.node.wake()
+        if node.raft.membership.voters == {node.raft.id}:
+            node.raft.campaign()
+        self._ticked_at = node.scheduler.time()
+        node.scheduler.call_later(node.settings.tick_s, self._tick)
+        node.wake()
 
     def _tick(self) -> None:
-        if self.node.stopped:
+        node = self.node
+        if node.stopped:
             return
-        self.node.scheduler.call_later(self.node.settings.tick_s, self._tick)
+        node.scheduler.call_later(node.settings.tick_s, self._tick)
         self._ticks += 1
         try:
-            self._run_jobs(self.node.scheduler.time())
+            self._run_jobs(node.scheduler.time())
         except MustStop as error:
-            self.node.fail(error)
-        self.node.wake()
+            node.fail(error)
+        node.wake()
 
     def _run_jobs(self, now: float) -> None:
         """Run the jobs that are due on every tick, on every sweep, and about once a second."""
-        self.node.raft.tick()
+        node = self.node
+        node.raft.tick()
         self.lease.tick()
         self.applier.apply_soon()
         self._watch_loop(now)
         self.leader_clock.follow()
         self.dispatcher.propose_stragglers()
         self.leader_clock.tick()
-        self.history.look()
+        self.history.trim_if_needed()
         self.handover.slow_disk.tick()
         if self._ticks % SWEEP_TICKS == 0:
-            has_leader = self.node.raft.leader_id is not None
-            self.pending.sweep(now, self.node.raft.log.commit_index, has_leader=has_leader)
+            has_leader = node.raft.leader_id is not None
+            self.pending.sweep(now, node.raft.log.commit_index, has_leader=has_leader)
             self.renewals.sweep(now)
             self.commits.sweep(now)
             self.deletions.measure(now)
@@ -583,16 +587,16 @@ class Replica:
             self.lag.tick(SWEEP_TICKS, stalled_s)
             self._watch_disk(stalled_s)
             self._watch_isolation(stalled_s)
-            if self.node.cluster_id:
+            if node.cluster_id:
                 self.outage.look()
                 self.upgrade.run()
                 self.membership_manager.run(now)
                 self.autopilot.run(now)
                 self.handover.run(now)
-        if self._ticks % (4 * SWEEP_TICKS) == 0 and self.node.cluster_id:
+        if self._ticks % (4 * SWEEP_TICKS) == 0 and node.cluster_id:
             self.upkeep.run(now)
             self.sessions.reap()
-            self.comparison.run(now)
+            self.digest_checker.run(now)
             self.scaling.run(now)
 
     def _watch_loop(self, now: float) -> None:
@@ -601,21 +605,21 @@ class Replica:
         No other action is needed. Another node may be the leader by now, but every linearizable read
         requires a new read round or a valid lease.
         """
-        stalled = now - self._ticked_at - self.node.settings.tick_s
+        node = self.node
+        stalled = now - self._ticked_at - node.settings.tick_s
         self._ticked_at = now
-        if stalled > self.node.settings.election_ticks * self.node.settings.tick_s / 2:
-            self.node.trace("loop_stalled", {"seconds": round(stalled, 3)})
+        if stalled > node.settings.election_ticks * node.settings.tick_s / 2:
+            node.trace("loop_stalled", {"seconds": round(stalled, 3)})
 
     def _watch_disk(self, stalled_s: float) -> None:
-        """Transfer leadership if the disk hangs: the node would stay leader but commit nothing (RC-69)."""
+        """Transfer leadership if the disk hangs: the node would stay leader but serve no write (RC-69)."""
+        node = self.node
         if (
-            stalled_s > self.node.settings.disk_stall_s
-            and self.node.is_leader
-            and not self.node.raft.is_transferring
+            stalled_s > node.settings.disk_stall_s
+            and node.is_leader
+            and not node.raft.is_transferring
         ):
-            self.node.trace(
-                "disk_stalled", {"seconds": round(stalled_s, 3), "term": self.node.raft.term}
-            )
+            node.trace("disk_stalled", {"seconds": round(stalled_s, 3), "term": node.raft.term})
             self.leadership.transfer_here(None, lambda _value, _error: None)
 
     def _watch_isolation(self, stalled_s: float) -> None:
@@ -684,20 +688,21 @@ class Replica:
 
     def _found_cluster(self, entries: list[Entry], then: Callable[[], None]) -> None:
         """Write the first entries of a new cluster (RC-55)."""
-        assert self.node.is_empty, "only an empty node can bootstrap a cluster"
+        node = self.node
+        assert node.is_empty, "only an empty node can bootstrap a cluster"
         hard_state = HardState(FIRST_TERM, None)
 
         def saved() -> None:
             base = LogBase(ZERO, Membership())
-            self.node.raft = self.node.make_raft(hard_state, base, entries, Index(0))
-            voters = len(self.node.raft.membership.voters)
-            self.node.trace("cluster_founded", {"term": FIRST_TERM, "index": 1, "voters": voters})
+            node.raft = node.make_raft(hard_state, base, entries, Index(0))
+            voters = len(node.raft.membership.voters)
+            node.trace("cluster_founded", {"term": FIRST_TERM, "index": 1, "voters": voters})
             then()
             # The other nodes must adopt the cluster ID first, or they would drop the pre-vote.
-            delay = FIRST_CAMPAIGN_TICKS * self.node.settings.tick_s
-            self.node.scheduler.call_later(delay, self._campaign)
+            delay = FIRST_CAMPAIGN_TICKS * node.settings.tick_s
+            node.scheduler.call_later(delay, self._campaign)
 
-        self.node.journal.save(hard_state, entries, self.node.if_durable(saved))
+        node.journal.save(hard_state, entries, node.if_durable(saved))
 
     def _campaign(self) -> None:
         if not self.node.stopped and self.node.raft.leader_id is None:

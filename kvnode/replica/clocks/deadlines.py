@@ -6,7 +6,7 @@ import heapq
 import math
 from typing import Final, Generic, TypeVar
 
-PLACES_AT_ONCE: Final = 1000
+ITEMS_PER_CALL_MAX: Final = 1000
 """Maximum number of heap items, including stale ones, visited per call. This prevents event-loop stalls."""
 _SPARE: Final = 1000
 """The heap is rebuilt when it has this many items more than twice the number of keys."""
@@ -76,7 +76,7 @@ class Deadlines(Generic[Key]):
     def take_due(self, now: float, at_most: int) -> list[Key]:
         """Mark up to ``at_most`` due keys as taken and return them, earliest first."""
         due: list[Key] = []
-        for _ in range(PLACES_AT_ONCE):
+        for _ in range(ITEMS_PER_CALL_MAX):
             heap, old = self._heap, self._old
             if old and (not heap or old[0] < heap[0]):
                 heap = old

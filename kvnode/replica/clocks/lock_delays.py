@@ -60,7 +60,7 @@ class LockDelays:
             # The oldest sessions now use the second timestamp, which can only extend their delays.
             del self._indexes[0], self._times[0]
 
-    def over_upto(self) -> int:
+    def elapsed_up_to(self) -> int:
         """Return the index up to which every lock-delay has elapsed, whatever its duration."""
         horizon = self._time() - _LONGEST_S
         count = bisect_left(self._times, horizon)

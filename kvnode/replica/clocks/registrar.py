@@ -39,13 +39,13 @@ ROUND_S: Final = 0.25
 """The interval between reconciliation rounds."""
 SETTLED_S: Final = 5.0
 """In a large cluster, a member that has been reachable for this long is reconciled less often."""
-COMPARED: Final = 16
+STABLE_PER_ROUND: Final = 16
 """The number of such stable members that are reconciled per round."""
 SWEEP_ROUNDS: Final = 240
 """The catalog is scanned for former members after this many rounds (one minute), and after each
 membership change.
 """
-SWEPT: Final = 500
+SWEEP_PAGE_SIZE: Final = 500
 """The number of catalog nodes scanned per round."""
 _ALIVE: Final = "Agent alive and reachable"
 _LOST: Final = "Agent not live or unreachable"
@@ -133,7 +133,7 @@ class Registrar:
 
     def _sweep(self, registry: Registry, named: dict[str, list[Member]]) -> None:
         """Scan the next page of catalog nodes, and deregister former members."""
-        page = registry.nodes_after(self._swept, SWEPT)
+        page = registry.nodes_after(self._swept, SWEEP_PAGE_SIZE)
         left = [
             node.name for node in page if node.name not in named and _is_member(node.name, registry)
         ]
@@ -141,12 +141,12 @@ class Registrar:
             self._propose(name, Deregister(name, keeps_unbound=True))
         # Repeat this page until they are gone: the proposal may fail or be skipped for one in flight.
         if not left:
-            self._swept = page[-1] if len(page) == SWEPT else None
+            self._swept = page[-1] if len(page) == SWEEP_PAGE_SIZE else None
         self._is_sweeping = bool(left) or self._swept is not None
 
     def _is_due(self, number: int, count: int) -> bool:
         """Whether the stable member at position ``number`` is reconciled in this round."""
-        return (number - self._rounds * COMPARED) % count < COMPARED
+        return (number - self._rounds * STABLE_PER_ROUND) % count < STABLE_PER_ROUND
 
     def members_changed(self) -> None:
         """Rescan the whole catalog from the next round on, because a membership was committed."""

@@ -44,9 +44,9 @@ from kvnode.wire_limits import ARRAY_LEN_MAX
 RENEWALS_PER_REQUEST_MAX: Final = 256
 REQUESTS_MAX: Final = 8
 """Maximum number of batches in flight. Further renewals are collected for the next batch."""
-ANSWER_BYTES_MAX: Final = 1 << 20
+RESPONSE_BYTES_MAX: Final = 1 << 20
 """Maximum size of the sessions in one response. The remaining renewals are retried."""
-AGAIN: Final = False
+RETRY_LATER: Final = False
 """In a response, means "retry this renewal", in place of a session or None."""
 
 _NO_LEADER: Final = "No cluster leader"
@@ -181,7 +181,7 @@ class Renewals:
 
         self._confirm_leader(confirmed)
 
-    def answer(self) -> None:
+    def complete_ready(self) -> None:
         """Complete the batches that no longer wait for the store. Called in every cycle, after applying."""
         waiting = self._confirmed
         while waiting and self._can_complete(waiting[0].index):
@@ -201,26 +201,26 @@ class Renewals:
         return self._is_restoring() and node.raft.log.term_at(applied) == node.raft.term
 
     def _renew(self, ids: list[str]) -> list[Any]:
-        bytes_left = ANSWER_BYTES_MAX
+        bytes_left = RESPONSE_BYTES_MAX
         found: list[Any] = []
         for session_id in ids:
             if bytes_left <= 0:
-                found.append(AGAIN)
+                found.append(RETRY_LATER)
                 continue
             session = self._renew_session(session_id)
             if session is not None:
                 bytes_left -= _size(session)
-            found.append(AGAIN if session is None and self._is_restoring() else session)
+            found.append(RETRY_LATER if session is None and self._is_restoring() else session)
         return found
 
     def _on_response(self, batch: list[_Renewal], found: Any, error: KvnodeError | None) -> None:
         self._requests -= 1
         self._sent -= len(batch)
         if not isinstance(found, (list, tuple)) or len(found) != len(batch):
-            found = [AGAIN] * len(batch)  # retrying is safe whatever the outcome was
+            found = [RETRY_LATER] * len(batch)  # retrying is safe whatever the outcome was
         back: list[_Renewal] = []
         for renewal, item in zip(batch, found, strict=True):
-            if item is AGAIN:
+            if item is RETRY_LATER:
                 back.append(renewal)
                 continue
             try:

@@ -110,6 +110,6 @@ class Sessions:
         """On the leader, propose the removal of elapsed lock-delays. Called about once a second."""
         if not self._node.is_leader:
             return
-        bound = self._node.store.delays_bound(self.delays.over_upto(), REAP_AT_MOST)
+        bound = self._node.store.delays_bound(self.delays.elapsed_up_to(), REAP_AT_MOST)
         if bound:
             self._propose(ReapLockDelays(bound), lambda _result, _error: None)

@@ -46,7 +46,7 @@ _REPORTS: Final = frozenset({UpdateCheck, Register, Txn, Idempotent})
 """Commands that may restart the TTL of a health check."""
 STRAGGLER_RATIO: Final = 4
 """Queued writes are stragglers if at least this many times as many writes are in flight."""
-WAITED_FOR_MAX: Final = 256
+STRAGGLER_IN_FLIGHT_MAX: Final = 256
 """Stragglers do not wait if more than this many writes are in flight."""
 _FEW: Final = 3
 """Up to this many requests are dispatched without waiting for more."""
@@ -139,7 +139,7 @@ class Dispatcher:
                 self._confirm(pending.take_reads(IN_CORE))
             return
         if deletions.count:
-            deletions.give_back()
+            deletions.requeue()
         leader = raft.leader_id if not node.is_leader else None
         pending.fail_local_only(lambda: NotLeader(leader))
         if leader is not None and node.transport.connected().get(leader):
@@ -179,7 +179,7 @@ class Dispatcher:
         self._propose(due)
 
     @property
-    def can_go_on(self) -> bool:
+    def can_dispatch(self) -> bool:
         """Whether a leader could dispatch any of the queued requests now."""
         pending = self._pending
         writes = pending.writes and not self._are_stragglers
@@ -207,7 +207,9 @@ class Dispatcher:
         if not late or self._pending.long_writes:
             return False
         log = self._node.raft.log
-        return late * STRAGGLER_RATIO <= log.last_index - log.applied_index <= WAITED_FOR_MAX
+        return (
+            late * STRAGGLER_RATIO <= log.last_index - log.applied_index <= STRAGGLER_IN_FLIGHT_MAX
+        )
 
     def _capacity_for_long_writes(self) -> int:
         """Return the total weight of long writes that may be proposed now; see ``weight_of``.
@@ -281,7 +283,7 @@ class Dispatcher:
             if excess is not None:
                 pending.finish(request, None, excess)
                 continue
-            if self._deletions.keep(request):
+            if self._deletions.defer(request):
                 continue
             inner = without_permit(command)
             if isinstance(inner, (KvLock, Txn, KvPut, Idempotent)):
@@ -356,7 +358,7 @@ class Dispatcher:
         self._pending.put_back(own)
         self._node.wake()
 
-    def answer_reads(self) -> None:
+    def complete_reads(self) -> None:
         """Complete the reads whose read index has been applied."""
         reads = self._pending.take_readable(Index(self._node.store.applied_index))
         if reads:

@@ -57,11 +57,11 @@ LONG_REQUESTS_MAX = 2
 READ_REQUESTS_MAX = 2
 """Maximum number of in-flight read-index requests. Further reads are batched into the next one."""
 WRITES_PER_REQUEST_MAX = 1024
-REMEMBERED_MIN = 50_000
+IDEMPOTENCY_KEYS_MIN = 50_000
 """A write is retried automatically only if the cluster retains at least this many idempotency keys,
 which is more than it can write before a request times out.
 """
-REMEMBERED_S_MIN = 60.0
+IDEMPOTENCY_WINDOW_S_MIN = 60.0
 """A write is retried automatically only if idempotency keys are retained for at least this long."""
 
 _CODES: dict[str, type[NotNow]] = {
@@ -109,12 +109,12 @@ class Forwarder:
         on_progress: Callable[[], None],
         refusal: Callable[[Command, NodeId], KvnodeError | None] = lambda _command, _leader: None,
         is_large_deletion: Callable[[WriteRequest], bool] = lambda _request: False,
-        in_turns: Callable[[Steps[None]], None] = finish,
+        run_sliced: Callable[[Steps[None]], None] = finish,
     ) -> None:
         """Create a forwarder for the queues of ``pending``.
 
         ``refusal`` returns an error if a ``MAY_BE_NEW`` command is too new for a leader.
-        ``is_large_deletion`` identifies writes that the leader may defer. ``in_turns`` runs the sliced
+        ``is_large_deletion`` identifies writes that the leader may defer. ``run_sliced`` runs the sliced
         decoding of results. ``on_progress`` is called when the window has capacity again.
 
         Requeued requests do not trigger ``on_progress``. They wait for the next cycle, at most one
@@ -127,7 +127,7 @@ class Forwarder:
         self._refusal = refusal
         self._is_large_deletion = is_large_deletion
         self._window = _Window(None)
-        self._in_turns = in_turns
+        self._run_sliced = run_sliced
 
     def follow(self, leader: NodeId | None) -> None:
         """Switch to a new leader, and requeue the reads (RC-33) and retryable writes sent to the old
@@ -151,13 +151,13 @@ class Forwarder:
         command = without_permit(request.command)
         return (
             isinstance(command, Idempotent)
-            and command.keys_max >= REMEMBERED_MIN
-            and self._settings.idempotency_window_s >= REMEMBERED_S_MIN
+            and command.keys_max >= IDEMPOTENCY_KEYS_MIN
+            and self._settings.idempotency_window_s >= IDEMPOTENCY_WINDOW_S_MIN
         )
 
     def _send_again(self, requests: Sequence[WriteRequest]) -> None:
         for request in requests:
-            request.is_unsure = True
+            request.may_have_run = True
         self._pending.put_back(requests)
 
     def flush(self, leader: NodeId) -> None:
@@ -175,7 +175,7 @@ class Forwarder:
         """Take the next batch of writes from ``queue``. Large deletes are sent separately instead."""
         batch: list[WriteRequest] = []
         for request in self._take_writes(leader, queue):
-            if request.travels_alone or self._is_large_deletion(request):
+            if request.forward_alone or self._is_large_deletion(request):
                 # Use a separate request and window, so that it delays no other write.
                 wait_s = self._settings.deletion_wait_s
                 self._send_writes(_Window(leader), leader, [request], wait_s=wait_s)
@@ -252,11 +252,11 @@ class Forwarder:
         """Complete one write. Return False if it should be requeued instead."""
         code, *rest = response
         if code == "ok":
-            self._in_turns(self._finishing(request, rest[0]))
+            self._run_sliced(self._finishing(request, rest[0]))
             return True
         text, took_effect = str(rest[0]), rest[1]
         if code == "not_leader" and took_effect == "no":
-            request.travels_alone = may_be_large(request)
+            request.forward_alone = may_be_large(request)
             return False
         if code in _REFUSED:
             self._pending.finish(request, None, _REFUSED[code](text))
@@ -266,7 +266,7 @@ class Forwarder:
             kind = LeadershipLost
         effect = "no" if took_effect == "no" else "unknown"
         if effect == "unknown" and self._is_retryable(request):
-            request.is_unsure = True
+            request.may_have_run = True
             return False
         self._pending.finish(request, None, kind(text, took_effect=effect))  # type: ignore[arg-type]
         return True
@@ -289,7 +289,7 @@ class Forwarder:
         back = []
         for request in batch:
             if self._is_retryable(request):
-                request.is_unsure = True
+                request.may_have_run = True
                 back.append(request)
             else:
                 self._pending.finish(request, None, kind(text, took_effect="unknown"))
@@ -351,7 +351,7 @@ def serve_writes(
     if not isinstance(payload, (list, tuple)) or not 0 < len(payload) <= WRITES_PER_REQUEST_MAX:
         done(None, RemoteProtocolError("a forwarded batch is malformed"))
         return
-    is_patient = sender.level >= LEVELS["write of a large deletion"]
+    allows_deferral = sender.level >= LEVELS["write of a large deletion"]
     responses: list[Any] = [None] * len(payload)
     long: dict[int, Result] = {}
     missing = len(payload)
@@ -377,8 +377,8 @@ def serve_writes(
             partial(on_response, position),
             data=data,
             local_only=True,
-            is_patient=is_patient,
-            has_company=len(payload) > 1,
+            allows_deferral=allows_deferral,
+            is_batched=len(payload) > 1,
         )
 
 

@@ -61,8 +61,8 @@ class Intake:
         *,
         data: bytes = b"",
         local_only: bool = False,
-        is_patient: bool = True,
-        has_company: bool = False,
+        allows_deferral: bool = True,
+        is_batched: bool = False,
     ) -> None:
         """Replicate one command; see ``ReplicaFacade.write``.
 
@@ -71,8 +71,8 @@ class Intake:
             done: Receives the result, never during this call.
             data: The output of ``codec.encode(command)``, if the caller already has it.
             local_only: Fail instead of forwarding if this node is not the leader.
-            is_patient: The caller allows extra time for a large delete.
-            has_company: The write is part of a forwarded batch with other writes.
+            allows_deferral: The caller allows extra time for a large delete.
+            is_batched: The write is part of a forwarded batch with other writes.
         """
         node = self._node
         data = data or encode(command)
@@ -98,8 +98,8 @@ class Intake:
                 done,
                 deadline,
                 local_only=local_only,
-                is_patient=is_patient,
-                has_company=has_company,
+                allows_deferral=allows_deferral,
+                is_batched=is_batched,
             )
         )
 

@@ -22,8 +22,8 @@ from kvnode.ports import Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
 from kvnode.replica.node import Node
-from kvnode.replica.requests.pending import KEPT, PendingRequests, WriteRequest
-from kvnode.replica.requests.precomputer import Preparer
+from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
+from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import LEVELS
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
@@ -38,15 +38,15 @@ _RATE_MIN: Final = 100
 """The minimum write rate assumed, in entries per second, because an idle cluster may become busy at any
 moment. For a million keys this costs 6,000 empty entries, far less work than the delete.
 """
-FILLED_AT_ONCE: Final = 256
+FILL_BATCH_ENTRIES: Final = 256
 """Empty entries appended per step while the gap is large. Other writes queue behind them, so the next
 step waits until they have been applied.
 """
-FILLED_PER_KEY: Final = 4
+FILL_PER_KEY_MAX: Final = 4
 """Above this many empty entries per deleted key, it is cheaper to skip the precomputation."""
-NEAR: Final = 16
+MARGIN_ENTRIES: Final = 16
 """A margin for entries that bypass the write queue."""
-SLOWER_S: Final = 1.0
+VOTER_GRACE_S: Final = 1.0
 """The leader waits for other voters as long as its own precomputation took, plus this many seconds."""
 
 
@@ -57,13 +57,13 @@ class LargeDeletions:
         self,
         node: Node,
         pending: PendingRequests,
-        preparer: Preparer,
+        precomputer: Precomputer,
         hello_of: Callable[[NodeId], Hello | None],
     ) -> None:
         """``hello_of`` returns a peer's latest handshake, which gives its feature level."""
         self._node = node
         self._pending = pending
-        self._preparer = preparer
+        self._precomputer = precomputer
         self._hello_of = hello_of
         self._waiting: deque[WriteRequest] = deque()
         self._at = Index(0)
@@ -94,22 +94,22 @@ class LargeDeletions:
         """The number of queued deletes."""
         return len(self._waiting)
 
-    def keep(self, request: WriteRequest) -> bool:
+    def defer(self, request: WriteRequest) -> bool:
         """Take over a write that is about to be proposed if it is a large delete. Return whether it was."""
-        # Nothing is precomputed on a nearly full volume; see ``Preparer.resume``.
+        # Nothing is precomputed on a nearly full volume; see ``Precomputer.resume``.
         if request is self._due or self._node.write_refusal or not self.is_large(request):
             return False
-        if request.has_company:
+        if request.is_batched:
             # Deferring it would delay the rest of its batch. The peer was lagging, and considered it
             # small.
-            if request.is_patient:
+            if request.allows_deferral:
                 self._pending.finish(request, None, NotLeader(None))  # the peer resends it alone
-            return request.is_patient
+            return request.allows_deferral
         settings = self._node.settings
         # If the peer times out sooner, the tree must not be deleted after it has given up.
-        wait_s = settings.deletion_wait_s if request.is_patient else settings.request_timeout_s
+        wait_s = settings.deletion_wait_s if request.allows_deferral else settings.request_timeout_s
         self._pending.set_deadline(request, self._node.scheduler.time() + wait_s)
-        request.stage = KEPT
+        request.stage = DEFERRED
         self._waiting.append(request)
         return True
 
@@ -149,12 +149,12 @@ class LargeDeletions:
             return []
         missing = self._at - 1 - log.last_index
         queued = len(pending.writes) + len(pending.long_writes)
-        if self._is_being_prepared(now) and missing > queued + NEAR and now < self._until:
+        if self._is_being_prepared(now) and missing > queued + MARGIN_ENTRIES and now < self._until:
             return []
         if self._is_worth_filling(missing):
-            if missing > FILLED_AT_ONCE + queued + NEAR:
-                if log.last_index - log.applied_index < FILLED_AT_ONCE or now >= self._until:
-                    self._fill(FILLED_AT_ONCE)
+            if missing > FILL_BATCH_ENTRIES + queued + MARGIN_ENTRIES:
+                if log.last_index - log.applied_index < FILL_BATCH_ENTRIES or now >= self._until:
+                    self._fill(FILL_BATCH_ENTRIES)
                     node.wake()
                 return []
             self._fill(missing)  # this cycle's writes would overshoot the reserved index
@@ -175,9 +175,9 @@ class LargeDeletions:
         return min(AHEAD_MIN + round(max(self._rate, _RATE_MIN) * _S_PER_KEY * keys), AHEAD_MAX)
 
     def _is_being_prepared(self, now: float) -> bool:
-        """Whether this node, or a reachable voter that is not overdue (``SLOWER_S``), is still working."""
-        if self._preparer.is_working(self._at):
-            self._others_until = now + (now - self._began) + SLOWER_S
+        """Whether this node or a reachable voter that is not overdue is still precomputing."""
+        if self._precomputer.is_working(self._at):
+            self._others_until = now + (now - self._began) + VOTER_GRACE_S
             return True
         return now < self._others_until and any(map(self._node.raft.is_reachable, self._preparing))
 
@@ -186,7 +186,7 @@ class LargeDeletions:
         prepared = self._node.store.prepared
         if prepared is None or prepared.at != self._at:
             return False
-        return 0 < missing <= AHEAD_MIN + FILLED_PER_KEY * prepared.keys
+        return 0 < missing <= AHEAD_MIN + FILL_PER_KEY_MAX * prepared.keys
 
     def _fill(self, count: int) -> None:
         """Append empty entries, and exclude them from the measured growth rate."""
@@ -197,7 +197,7 @@ class LargeDeletions:
     def _prepare(self, command: Command) -> None:
         """Start the precomputation locally and on every reachable peer that supports it."""
         node, at = self._node, self._at
-        self._preparer.prepare(command, at)
+        self._precomputer.prepare(command, at)
         method, what = "prepare_command", encode(command)
         if isinstance(command, KvDeleteTree):
             method, what = "prepare", command.prefix
@@ -218,7 +218,7 @@ class LargeDeletions:
         preparing.discard(peer)
         self._node.wake()
 
-    def give_back(self) -> None:
+    def requeue(self) -> None:
         """Return the queued deletes to the pending requests, because this node can no longer propose
         them.
         """

@@ -46,7 +46,7 @@ SENT: Final = 3
 """Forwarded to the leader, and waiting for its response."""
 AWAITS_STORE: Final = 4
 """A confirmed read that is waiting for the store to apply its read index."""
-KEPT: Final = 5
+DEFERRED: Final = 5
 """A large delete that the leader has deferred; definitely not appended."""
 
 
@@ -54,16 +54,16 @@ class WriteRequest:
     """A pending write: one command and its callback."""
 
     __slots__ = (
+        "allows_deferral",
         "command",
         "data",
         "deadline",
         "done",
-        "has_company",
-        "is_patient",
-        "is_unsure",
+        "forward_alone",
+        "is_batched",
         "local_only",
+        "may_have_run",
         "stage",
-        "travels_alone",
     )
 
     def __init__(
@@ -74,8 +74,8 @@ class WriteRequest:
         deadline: float,
         *,
         local_only: bool = False,
-        is_patient: bool = True,
-        has_company: bool = False,
+        allows_deferral: bool = True,
+        is_batched: bool = False,
     ) -> None:
         """Create a queued write.
 
@@ -83,21 +83,21 @@ class WriteRequest:
         writes that a peer has already forwarded (RC-59) and for writes from the leader's timers
         (RC-61).
 
-        ``is_patient``: the caller allows extra time for a large delete that the leader defers.
+        ``allows_deferral``: the caller allows extra time for a large delete that the leader defers.
 
-        ``has_company``: the write arrived in a batch with others, and they share one response.
+        ``is_batched``: the write arrived in a batch with others, and they share one response.
         """
         self.command = command
         self.data = data
         self.done = done
         self.deadline = deadline
         self.local_only = local_only
-        self.is_patient = is_patient
-        self.has_company = has_company
+        self.allows_deferral = allows_deferral
+        self.is_batched = is_batched
         self.stage = QUEUED
-        self.travels_alone = False
+        self.forward_alone = False
         """Whether to forward this write in its own request, because the leader rejected it in a batch."""
-        self.is_unsure = False
+        self.may_have_run = False
         """Whether an earlier attempt may have taken effect. If so, every error has an unknown outcome."""
 
 
@@ -201,7 +201,7 @@ class PendingRequests:
         self.bytes -= REQUEST_OVERHEAD
         if isinstance(request, WriteRequest):
             self.bytes -= len(request.data)
-            if request.is_unsure:
+            if request.may_have_run:
                 value, error = _after_uncertain_attempt(value, error)
         try:
             request.done(value, error)
@@ -447,7 +447,7 @@ def _timeout(request: Request, *, has_leader: bool) -> KvnodeError:
     if request.stage == IN_LOG:
         text = "the write was not confirmed in time; its outcome is unknown"
         return Timeout(text, took_effect="unknown")
-    if request.stage == KEPT:
+    if request.stage == DEFERRED:
         return Timeout("other large writes took too long; nothing was changed", took_effect="no")
     if request.stage == AWAITS_STORE:
         return Timeout("this node could not catch up in time", took_effect="no")

@@ -20,7 +20,7 @@ from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.precompute import PreparedEntry, extent_of
 
 
-class Preparer:
+class Precomputer:
     """Drives the store's precomputation, one time budget per cycle."""
 
     def __init__(self, node: Node, is_applying: Callable[[], bool]) -> None:
@@ -117,7 +117,7 @@ class Preparer:
         if prepared.is_ready or prepared is self._at_worker:
             return
         try:
-            job = node.work_on(prepared.steps)
+            job = node.run_slice(prepared.steps)
         except StopIteration:
             job = None
         if job is not None:
@@ -129,7 +129,7 @@ class Preparer:
         """Free the memory of a finished large command for one time budget. No request waits for this."""
         node = self._node
         try:
-            node.work_on(leftovers[0])
+            node.run_slice(leftovers[0])
         except StopIteration:
             leftovers.popleft()
         node.wake()

@@ -46,11 +46,11 @@ A node that is catching up sees hundreds in a row, and in one batch each would s
 deletions.
 """
 
-LATER_MAX: Final = 64
+DEFERRED_MAX: Final = 64
 """Maximum number of entries that a follower defers to the next tick. More would stall the event loop."""
 
-BEHIND_SAVE_MAX: Final = 128
-"""Replaces ``LATER_MAX`` while newer entries are being saved, because the leader is waiting for those."""
+DEFERRED_WHILE_SAVING_MAX: Final = 128
+"""Replaces ``DEFERRED_MAX`` while newer entries are being saved, because the leader is waiting for those."""
 
 _COMMAND: Final = int(EntryKind.COMMAND)
 
@@ -117,7 +117,8 @@ class Applier:
         return (
             raft.role is not Role.FOLLOWER  # a candidate may become the leader at any moment
             or log.applied_index < self._due
-            or log.commit_index - log.applied_index > (BEHIND_SAVE_MAX if is_saving else LATER_MAX)
+            or log.commit_index - log.applied_index
+            > (DEFERRED_WHILE_SAVING_MAX if is_saving else DEFERRED_MAX)
             or self._pending.waits_for_store
             or self._is_watched()
         )
@@ -151,7 +152,7 @@ class Applier:
         if work is None or self._waits_for_worker or self.loading:
             return  # while a snapshot loads, a restore must not replace the store as well
         try:
-            job = node.work_on(work)
+            job = node.run_slice(work)
         except StopIteration:
             self._work = None
             return

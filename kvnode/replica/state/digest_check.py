@@ -19,7 +19,7 @@ from kvnode.replica.node import Node
 from kvnode.replica.state.applier import Applier
 
 
-class Comparison:
+class DigestChecker:
     """Compares digests while this node is the leader, and serves its own digest in any role."""
 
     def __init__(self, node: Node, applier: Applier) -> None:

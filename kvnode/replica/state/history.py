@@ -29,7 +29,7 @@ class HistoryKeeper:
         self._intake = intake
         self._proposed = False
 
-    def look(self) -> None:
+    def trim_if_needed(self) -> None:
         """On the leader, propose a trim if one is needed. Called on every tick."""
         node = self._node
         if self._proposed or node.raft.role is not Role.LEADER or node.raft.is_transferring:
@@ -42,7 +42,7 @@ class HistoryKeeper:
     def _done(self, result: Result | None, _error: KvnodeError | None) -> None:
         self._proposed = False
         if result is not None:
-            self.look()  # more may need trimming; after a failure, the next tick retries
+            self.trim_if_needed()  # more may need trimming; after a failure, the next tick retries
 
     def _needed(self) -> TrimHistory | None:
         node = self._node

@@ -17,7 +17,7 @@ from tests.store.memory import MemoryEngine
 SECOND = 10**9
 
 
-class Node:
+class DelayTracker:
     """A store, a clock that the test sets, and their ``LockDelays``."""
 
     def __init__(self) -> None:
@@ -44,11 +44,11 @@ class Node:
 
 
 @pytest.fixture
-def node() -> Node:
-    return Node()
+def node() -> DelayTracker:
+    return DelayTracker()
 
 
-def test_delay_starts_when_the_node_applies_the_session_end(node: Node) -> None:
+def test_delay_starts_when_the_node_applies_the_session_end(node: DelayTracker) -> None:
     assert not node.delays.is_running(b"a")
     node.lock_and_destroy_session(b"a")
     for passed, running in ((0.0, True), (14.999, True), (15.0, False), (100.0, False)):
@@ -57,14 +57,14 @@ def test_delay_starts_when_the_node_applies_the_session_end(node: Node) -> None:
     assert not node.delays.is_running(b"other")
 
 
-def test_each_session_end_has_its_own_timestamp(node: Node) -> None:
+def test_each_session_end_has_its_own_timestamp(node: DelayTracker) -> None:
     for key in (b"a", b"b", b"c"):
         node.lock_and_destroy_session(key)
         node.now += 10
     assert [node.delays.is_running(key) for key in (b"a", b"b", b"c")] == [False, False, True]
 
 
-def test_longest_delay_is_one_minute(node: Node) -> None:
+def test_longest_delay_is_one_minute(node: DelayTracker) -> None:
     node.lock_and_destroy_session(b"a", delay_ns=3600 * SECOND)
     node.now += 59.9
     assert node.delays.is_running(b"a")
@@ -72,7 +72,7 @@ def test_longest_delay_is_one_minute(node: Node) -> None:
     assert not node.delays.is_running(b"a")
 
 
-def test_restarted_node_counts_from_its_start(node: Node) -> None:
+def test_restarted_node_counts_from_its_start(node: DelayTracker) -> None:
     """The node cannot know the age of the delays in the store that it opens."""
     node.lock_and_destroy_session(b"a")
     node.now += 14
@@ -84,8 +84,8 @@ def test_restarted_node_counts_from_its_start(node: Node) -> None:
     assert not restarted.is_running(b"a")
 
 
-def test_node_counts_from_the_installation_of_a_snapshot(node: Node) -> None:
-    source = Node()
+def test_node_counts_from_the_installation_of_a_snapshot(node: DelayTracker) -> None:
+    source = DelayTracker()
     source.lock_and_destroy_session(b"a")
     node.now += 30
     node.store.replace(source.store.engine)
@@ -96,26 +96,26 @@ def test_node_counts_from_the_installation_of_a_snapshot(node: Node) -> None:
     assert not node.delays.is_running(b"a")
 
 
-def test_elapsed_delays_can_be_reaped(node: Node) -> None:
+def test_elapsed_delays_can_be_reaped(node: DelayTracker) -> None:
     node.lock_and_destroy_session(b"a")
     node.now += 30
     node.lock_and_destroy_session(b"b")
-    assert node.delays.over_upto() == 0
+    assert node.delays.elapsed_up_to() == 0
     node.now += 30.1
-    first_end = node.delays.over_upto()
+    first_end = node.delays.elapsed_up_to()
     assert node.store.delays_bound(first_end, 10) == 3
     node.apply(ReapLockDelays(first_end))
     assert node.store.lock_delay(b"a") is None
     assert node.store.lock_delay(b"b") is not None
     node.now += 30
-    assert node.delays.over_upto() >= 6
+    assert node.delays.elapsed_up_to() >= 6
     assert not node.delays.is_running(b"b")
 
 
-def test_new_delay_is_timed_after_old_timestamps_are_dropped(node: Node) -> None:
+def test_new_delay_is_timed_after_old_timestamps_are_dropped(node: DelayTracker) -> None:
     node.lock_and_destroy_session(b"a")
     node.now += 100
-    node.delays.over_upto()
+    node.delays.elapsed_up_to()
     node.lock_and_destroy_session(b"b")
     assert node.delays.is_running(b"b")
     assert not node.delays.is_running(b"a")
@@ -124,7 +124,7 @@ def test_new_delay_is_timed_after_old_timestamps_are_dropped(node: Node) -> None
 
 
 @pytest.mark.slow
-def test_timestamp_limit_extends_the_oldest_delays(node: Node) -> None:
+def test_timestamp_limit_extends_the_oldest_delays(node: DelayTracker) -> None:
     """RC-67."""
     node.lock_and_destroy_session(b"first")
     for number in range(MARKS_MAX + 50):
@@ -140,7 +140,7 @@ def test_timestamp_limit_extends_the_oldest_delays(node: Node) -> None:
 # --- commands that the leader proposes
 
 
-def test_lock_is_stamped_with_the_checked_index_or_rejected(node: Node) -> None:
+def test_lock_is_stamped_with_the_checked_index_or_rejected(node: DelayTracker) -> None:
     node.lock_and_destroy_session(b"a")
     lock = KvLock(b"a", b"v", "x", 7)
     assert node.delays.judge(lock) == Result(False, 3)
@@ -150,7 +150,7 @@ def test_lock_is_stamped_with_the_checked_index_or_rejected(node: Node) -> None:
     assert node.delays.judge(lock._replace(as_of=99)) == lock._replace(as_of=3), "leader's stamp"
 
 
-def test_transaction_reports_only_its_delayed_locks(node: Node) -> None:
+def test_transaction_reports_only_its_delayed_locks(node: DelayTracker) -> None:
     """Lock-delays are checked before any other operation."""
     node.lock_and_destroy_session(b"a", b"b")
     txn = Txn(

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
 from kvnode.replica.clocks.deadlines import Deadlines
-from kvnode.replica.clocks.registrar import COMPARED, ROUND_S, SETTLED_S
+from kvnode.replica.clocks.registrar import ROUND_S, SETTLED_S, STABLE_PER_ROUND
 from kvnode.store.catalog_reads import Registry
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.sessions import KvLock, SessionCreate
@@ -91,9 +91,9 @@ def test_deleted_member_registration_is_restored() -> None:
 
 def test_large_cluster_reconciles_all_members_in_rotation() -> None:
     """Each round covers some stable members, but an unreachable one is noticed immediately."""
-    cluster, leader = start_cluster(2 * COMPARED + 1, node_failure_s=2.0)
+    cluster, leader = start_cluster(2 * STABLE_PER_ROUND + 1, node_failure_s=2.0)
     cluster.run(SETTLED_S + 1.0)
-    last = f"n{2 * COMPARED}"
+    last = f"n{2 * STABLE_PER_ROUND}"
     for name in ("n1", "n17", last):
         ask(cluster, leader, Deregister(name))
     cluster.until(lambda: all(status(leader, n) for n in ("n1", "n17", last)), 4 * ROUND_S)
@@ -312,7 +312,7 @@ def test_deadlines_are_due_in_order_and_can_be_changed() -> None:
 
 
 def test_catalog_is_scanned_one_page_per_round(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.replica.clocks.registrar.SWEPT", 2)
+    monkeypatch.setattr("kvnode.replica.clocks.registrar.SWEEP_PAGE_SIZE", 2)
     cluster, leader = start_cluster()
     for name in ("a", "b", "c", "d", "e", "f", "z"):
         check = Check(name, "serfHealth", "c", "passing", is_local=name in "az")

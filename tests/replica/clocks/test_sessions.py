@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvnode.errors import BadRequest, DiskNearlyFull, NoLeader, NotLeader, Overloaded, Timeout
-from kvnode.replica.clocks.renewals import AGAIN, RENEWALS_PER_REQUEST_MAX
+from kvnode.replica.clocks.renewals import RENEWALS_PER_REQUEST_MAX, RETRY_LATER
 from kvnode.replica.codec import decode
 from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionCreate, SessionDestroy
@@ -308,7 +308,7 @@ def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
     cluster.run(0.5)
     whole = Answers()
     leader.replica.renewals.serve_renew(follower.transport.hello, ids, whole)
-    assert [item is AGAIN for item in done(cluster, whole)] == [*[False] * 3, True, True]
+    assert [item is RETRY_LATER for item in done(cluster, whole)] == [*[False] * 3, True, True]
     waiting = [renew(follower, who) for who in ids]
     cluster.until(lambda: all(answers.calls for answers in waiting))
     assert [answers.value.session_id for answers in waiting] == ids
@@ -357,7 +357,7 @@ def test_invalid_session_in_a_response_fails_only_its_renewal(cluster: Cluster, 
     assert second.value == Session(A, "", "n", 0, 0, "", 0, ("c",), (("s", ""),), 4, 4)
     third = renew(follower, A)
     cluster.until(lambda: len(answered) == 2)
-    answered[1]([AGAIN], None)
+    answered[1]([RETRY_LATER], None)
     cluster.until(lambda: len(answered) == 3)
     answered[2]({"no": "list"}, None)
     cluster.until(lambda: len(answered) == 4)

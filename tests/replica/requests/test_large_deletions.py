@@ -268,7 +268,7 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
     """Empty entries are appended in steps, the last one ahead of writes that would overshoot the index."""
-    monkeypatch.setattr(large_deletions, "FILLED_AT_ONCE", 5)
+    monkeypatch.setattr(large_deletions, "FILL_BATCH_ENTRIES", 5)
     cluster, leader = filled()
     answers = begin(cluster, leader)
     others = []

@@ -204,7 +204,7 @@ def test_every_error_of_a_retried_write_has_an_unknown_outcome(pending) -> None:
         lambda _request: pending.fail_all(),
     ):
         request, answers = write(pending)
-        request.is_unsure = True
+        request.may_have_run = True
         fail(request)
         found.append(answers.effect)
     assert found == ["unknown"] * 4
@@ -216,7 +216,7 @@ def test_rejection_that_hides_an_earlier_attempt_has_an_unknown_outcome(
 ) -> None:
     """The client sent the write only once, and would conclude that it was not executed."""
     request, answers = write(pending)
-    request.is_unsure = True
+    request.may_have_run = True
     pending.finish(request, Result(Refused(reason, 5), 5))
     assert answers.effect == "unknown"
 

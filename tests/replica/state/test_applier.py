@@ -166,7 +166,7 @@ def test_precomputation_waits_for_the_entries_in_progress() -> None:
     cluster, leader = start_cluster()
     begin(cluster, leader)
     replica = leader.replica
-    replica.preparer.prepare(KvDeleteTree(b"big/"), Index(replica.raft.log.last_index + 50))
+    replica.precomputer.prepare(KvDeleteTree(b"big/"), Index(replica.raft.log.last_index + 50))
     cluster.run(0.5)
     assert replica.store.prepared is None
     release(cluster)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.replica.facade import Consistency
-from kvnode.replica.state.applier import LATER_MAX
+from kvnode.replica.state.applier import DEFERRED_MAX
 from tests.replica.harness import Answers, Cluster, Machine
 
 TICK_S = 1.0
@@ -74,8 +74,8 @@ def test_follower_with_a_watch_applies_immediately(cluster: Cluster) -> None:
 def test_many_entries_are_not_deferred(cluster: Cluster) -> None:
     """Applying them all together would stall the event loop."""
     follower = cluster.machines[1]
-    write(cluster, LATER_MAX + 1)
-    assert has(follower, b"a%d" % (LATER_MAX // 2))
+    write(cluster, DEFERRED_MAX + 1)
+    assert has(follower, b"a%d" % (DEFERRED_MAX // 2))
 
 
 def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster: Cluster) -> None:
@@ -107,7 +107,7 @@ def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: Cluster) -> 
 def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> None:
     """The leader is waiting for the save."""
     leader, follower, _ = cluster.machines
-    many = [leader.write(b"a%d" % number) for number in range(LATER_MAX + 1)]
+    many = [leader.write(b"a%d" % number) for number in range(DEFERRED_MAX + 1)]
     follower.journal.queue.hold = True
     cluster.until(lambda: all(each.calls for each in many))
     follower.journal.queue.release()  # the entries are now durable, but not known to be committed
@@ -116,7 +116,7 @@ def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> No
     newer = leader.write(b"newer")
     cluster.until(lambda: newer.calls)
     log = follower.replica.raft.log
-    assert log.commit_index - log.applied_index > LATER_MAX
+    assert log.commit_index - log.applied_index > DEFERRED_MAX
     assert not has(follower)
     follower.journal.queue.release()
     cluster.run(0.001)

@@ -21,7 +21,7 @@ def start(count: int = 3, **settings: Any) -> Cluster:
 
 def report_divergence(machine: Machine, sender: Hello, payload: Any) -> Answers:
     answers = Answers()
-    machine.replica.comparison.serve_diverged(sender, payload, answers)
+    machine.replica.digest_checker.serve_diverged(sender, payload, answers)
     return answers
 
 
