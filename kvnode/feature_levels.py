@@ -67,7 +67,7 @@ def since(level: int = 0, /, **fields: int | Mapping[int, int]) -> Callable[[T],
         defaults: dict[str, Any] = kind._field_defaults  # type: ignore[attr-defined]
         new = {name: since for name, since in fields.items() if isinstance(since, int)}
         written = len(names) - len(new)
-        assert set(names[written:]) == set(new), "new fields must come last"
+        assert set(names[written:]) == set(new), "new fields go to the end"
         _SHAPES[kind] = _Shape(
             level,
             tuple([(names.index(name), at, defaults[name]) for name, at in new.items()]),
