@@ -1,8 +1,8 @@
-"""Membership changes: one voter at a time, with guards (thesis §4.1, §4.2; RC-42 to RC-46).
+"""Single-voter membership changes and their safety checks (thesis §4.1, §4.2; RC-42 to RC-46).
 
-A change is one log entry that holds the whole new membership. It is in effect as soon as it is
-appended, for votes and commit alike, and is rolled back with the log. Joint consensus is not needed:
-majorities of memberships that differ by one voter always overlap.
+A change is one log entry that holds the complete new membership. It takes effect for elections and
+commits as soon as it is appended, and is rolled back with the log. Joint consensus is not needed,
+because the majorities of two memberships that differ by one voter always overlap.
 """
 
 from __future__ import annotations
@@ -16,21 +16,18 @@ from kvnode.wire_limits import MEMBERSHIP_BYTES_MAX
 
 
 def propose(core: Core, new: Membership) -> LogId:
-    """Append a new membership.
-
-    Returns:
-        The position of its entry.
+    """Append a new membership and return the position of its entry.
 
     Raises:
-        NotLeader: This node does not lead.
-        MembershipRefused: A guard refused; the text says which. Nothing was appended.
+        NotLeader: This node is not the leader, or is transferring leadership.
+        MembershipRefused: A safety check failed; the message names it. Nothing was appended.
     """
     if core.role is not Role.LEADER or core.transfer_to is not None:
         raise NotLeader(core.leader_id if core.role is not Role.LEADER else None)
-    _guard(core, new)
+    _check_change(core, new)
     data = new.encode()
     if len(data) > MEMBERSHIP_BYTES_MAX:
-        raise MembershipRefused("the list of members would be larger than other nodes take")
+        raise MembershipRefused("the membership would exceed the size limit of a log entry")
     position = core.append([(EntryKind.MEMBERSHIP, data)])
     core.track_members(position.index)
     core.trace(
@@ -45,11 +42,11 @@ def propose(core: Core, new: Membership) -> LogId:
     return position
 
 
-def _guard(core: Core, new: Membership) -> None:
+def _check_change(core: Core, new: Membership) -> None:
     old = core.membership
     if core.log.commit_index < core.term_start:
-        # Two leaders could otherwise split the cluster (Ongaro, raft-dev 2015; RC-43).
-        raise MembershipRefused("this term has no committed entry yet")
+        # Otherwise two leaders could commit conflicting changes (Ongaro, raft-dev 2015; RC-43).
+        raise MembershipRefused("the leader has not committed an entry in its term yet")
     if core.log.membership_index > core.log.commit_index:
         raise MembershipRefused("another membership change is not committed yet")
     if len(old.voters ^ new.voters) > 1:
@@ -57,20 +54,20 @@ def _guard(core: Core, new: Membership) -> None:
     if not new.voters:
         raise MembershipRefused("the last voter cannot be removed")
     if new.voters & new.learners:
-        raise MembershipRefused("a node is either a voter or a learner")
+        raise MembershipRefused("a node cannot be both a voter and a learner")
     if not new.read_replicas <= new.learners:
-        raise MembershipRefused("a read replica is a learner")
+        raise MembershipRefused("a read replica must be a learner")
     if {m.node_id for m in new.members} != new.voters | new.learners:
         raise MembershipRefused("every member needs a record")
     if (new.voters | new.learners) & frozenset(old.removed):
-        raise MembershipRefused("a removed incarnation cannot come back")
+        raise MembershipRefused("a removed node id cannot rejoin the cluster")
     if old.voters != new.voters and not has_majority(new.voters, election.answering(core)):
-        # RC-45: never change into a membership that cannot commit anything.
-        raise MembershipRefused("the reachable voters would be no majority afterwards")
+        # RC-45: never switch to a membership that cannot commit entries.
+        raise MembershipRefused("the reachable voters would not be a majority after the change")
 
 
 def after_commit(core: Core) -> None:
-    """Leader: a removed leader leads until its removal is committed, then steps down (RC-46)."""
+    """Step down if this node is a leader whose own removal has been committed (RC-46)."""
     committed = core.log.commit_index >= core.log.membership_index
     if core.role is Role.LEADER and committed and not core.is_voter:
         core.trace("stepped_down_removed", {"term": core.term})

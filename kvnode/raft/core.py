@@ -1,7 +1,7 @@
-"""The state of one node, and its changes of role.
+"""The state of one Raft node and its role transitions.
 
-The protocol's parts (``election``, ``replication``, ``read_index``, ``confchange``) are functions
-over this state, so that each can be read beside its section of the paper.
+The parts of the protocol (``election``, ``replication``, ``read_index``, ``lease``, ``confchange``) are
+functions over this state, so each can be read alongside its section of the paper.
 """
 
 from __future__ import annotations
@@ -29,54 +29,55 @@ from kvnode.raft.types import (
 from kvnode.wire_limits import APPEND_BYTES_MAX, APPEND_ENTRIES_MAX
 
 Tracer = Callable[[str, dict[str, Any]], None]
-"""Hears each change of state: a past-tense name and plain values. Must not call back."""
+"""Receives an event name and plain values for each state change. Must not call back into the core."""
 
 _new: Final = tuple.__new__
-"""Makes a named tuple in half the time."""
+"""Creates a named tuple in half the time of its constructor."""
 
 
 class Randomness(Protocol):
     """The part of ``random.Random`` that the core uses."""
 
     def randrange(self, start: int, stop: int) -> int:
-        """A number in ``[start, stop)``."""
+        """Return a random integer in ``[start, stop)``."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfig:
-    """Settings of one core. All bounds are per node."""
+    """Settings of the Raft core. All limits are per node."""
 
     node_id: NodeId
     election_ticks: int = 20
-    """Time-outs are drawn from ``[election_ticks, 2 * election_ticks)`` (RC-14)."""
+    """Election timeouts are drawn from ``[election_ticks, 2 * election_ticks)`` (RC-14)."""
     heartbeat_ticks: int = 2
-    """A leader's heartbeat interval; well below ``election_ticks``."""
+    """The leader's heartbeat interval. Should be well below ``election_ticks``."""
     read_replica_ticks: int = 5
-    """How often a read replica hears from the leader, and gets entries; see ``progress``."""
+    """Interval at which a read replica receives entries or a heartbeat; see ``progress``."""
     append_bytes_max: int = APPEND_BYTES_MAX
-    """Entries in one AppendEntries (one entry always fits)."""
+    """Maximum size of the entries in one AppendEntries. A single entry may exceed it."""
     append_entries_max: int = APPEND_ENTRIES_MAX
-    """The same as a number."""
+    """Maximum number of entries in one AppendEntries."""
     inflight_messages_max: int = 128
     inflight_bytes_max: int = 8 << 20
-    """Window of AppendEntries under way to one follower (RC-68)."""
+    """Limits on unacknowledged AppendEntries per follower, in messages and in bytes (RC-68)."""
     uncommitted_bytes_max: int = 64 << 20
-    """Entries that a leader holds without a quorum, before it refuses proposals (RC-67)."""
+    """The leader rejects proposals once its uncommitted entries reach this size (RC-67)."""
     apply_bytes_max: int = 4 << 20
-    """Entries handed out for applying in one ``Ready``."""
+    """Maximum size of the committed entries in one ``Ready``."""
     tick_ms: int = 50
-    """Length of a tick."""
+    """Duration of a tick."""
     promise_ms: int = 0
-    """The longest promise that the disk knows of, see ``lease``. The process before may have given it in its
-    last moment, so this one keeps it from its start."""
+    """The longest lease promise recorded on disk; see ``lease``. The previous process may have given
+    such a promise just before it exited, so this process honors one from startup.
+    """
 
     def __post_init__(self) -> None:
         assert 0 < self.heartbeat_ticks < self.election_ticks
 
 
 class Core:
-    """One node's state: the fields of Raft fig. 2 and what the extensions need."""
+    """The state of one node: the fields of Raft fig. 2, plus those of the extensions."""
 
     def __init__(
         self,
@@ -86,7 +87,7 @@ class Core:
         random: Randomness,
         tracer: Tracer,
     ) -> None:
-        """Wake up as a follower with what the disk holds."""
+        """Start as a follower with the state loaded from disk."""
         self.config = config
         self.id = config.node_id
         self.log = log
@@ -102,12 +103,12 @@ class Core:
         self.leader_id: NodeId | None = None
         self.tick_count = 0
         self.elapsed = 0
-        """Ticks since the last valid leader message, granted vote or own campaign."""
+        """Ticks since the last valid message from the leader, granted vote or own campaign."""
         self.timeout = 0
         self.votes: dict[NodeId, bool] = {}
 
         self.progress: dict[NodeId, Progress] = {}
-        """Leader only: every other member."""
+        """Leader only: the replication state of every other member."""
         self.term_start: Index = Index(0)
         """Leader only: index of this term's no-op (RC-22)."""
         self.uncommitted_bytes = 0
@@ -116,50 +117,51 @@ class Core:
 
         self.read_round = 0
         self.waiting_reads: list[object] = []
-        """Reads without a round yet; they may wait for the term's no-op."""
+        """Reads that have no round yet, because a round is open or the no-op is uncommitted."""
         self.open_rounds: deque[tuple[int, Index, list[object]]] = deque()
-        """Rounds begun and not confirmed: number, read index, reads."""
+        """Unconfirmed read rounds: round number, read index and reads."""
         self.read_quorum: frozenset[NodeId] = frozenset()
-        """Voters that confirmed the last round; empty after each heartbeat to everybody."""
+        """Voters that confirmed the last round. Cleared by each regular heartbeat."""
         self.confirmed_reads: list[tuple[Index, list[object]]] = []
         self.failed_reads: list[object] = []
 
         self.lease_us = 0
-        """Leader only: when it last asked for a lease, by the driver's clock; see ``lease``."""
+        """Leader only: time of the last lease request, on the driver's clock; see ``lease``."""
         self.lease_is_over = False
-        """Leader only: somebody was told to take over."""
+        """Leader only: TimeoutNow was sent, so there is no lease for the rest of the term."""
         self.promise_ms = config.promise_ms
-        """The longest promise that may be given."""
+        """The longest promise that this node may give."""
         self.promise_wanted_ms = 0
-        """The longest one that a leader has asked for."""
+        """The longest promise that a leader has requested."""
         self.promised_until = self._ticks_of(config.promise_ms)
-        """The tick before which nobody else is helped to lead."""
+        """Before this tick the node neither campaigns nor votes, except in a leadership transfer."""
 
         self.messages: list[Message] = []
-        """May leave at once."""
+        """Messages that can be sent immediately."""
         self.held_messages: list[Message] = []
-        """May leave only when everything decided so far is durable."""
+        """Messages that must wait until all earlier state changes are durable."""
         self.pending_snapshot: SnapshotMeta | None = None
         self.redraw_timeout()
 
-    # -- who takes part -----------------------------------------------------------------------
+    # -- membership and lease promises ----------------------------------------------------------
 
     @property
     def membership(self) -> Membership:
-        """In effect as soon as it is appended, for votes and commit alike (thesis §4.1, RC-42)."""
+        """The newest membership. It takes effect as soon as it is appended (thesis §4.1, RC-42)."""
         return self.log.membership
 
     @property
     def is_voter(self) -> bool:
-        """Whether this node counts (RC-20)."""
+        """Whether this node is a voter in its newest membership (RC-20)."""
         return self.id in self.membership.voters
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node may start an election: a voter, or one whose removal is not committed.
+        """Whether this node may start an election: it is a voter, or its removal is not committed yet.
 
-        The latter may be the only one that holds the removal: when the leader of two removes itself,
-        the other one cannot win against the longer log (thesis §4.2.2). It does not count itself.
+        A node that is being removed may hold the only copy of that entry. When the leader of two nodes
+        removes itself, the other node cannot win against the longer log (thesis §4.2.2). The removed
+        node does not count its own vote.
         """
         log = self.log
         return self.is_voter or (
@@ -169,65 +171,67 @@ class Core:
 
     @property
     def is_state_durable(self) -> bool:
-        """Whether the disk holds the current term and vote, so that anything may be said (RC-2)."""
+        """Whether the current term and vote are on disk, which every outgoing message requires (RC-2)."""
         return self.durable == (self.term, self.vote)
 
     @property
     def has_promised(self) -> bool:
-        """Whether a leader may rely on it that this node helps nobody else to lead (RC-34)."""
+        """Whether a lease promise currently forbids this node to vote or campaign (RC-34)."""
         return self.tick_count < self.promised_until
 
     def promise(self, promise_ms: int) -> None:
-        """Help nobody else to lead for so long, from now on."""
+        """Promise not to vote or campaign for the next ``promise_ms``."""
         until = self.tick_count + self._ticks_of(promise_ms)
         self.promised_until = max(self.promised_until, until)
 
     def _ticks_of(self, promise_ms: int) -> int:
-        """Ticks that take at least as long as a promise.
+        """Return a number of ticks that lasts at least ``promise_ms``.
 
-        The present tick is nearly over perhaps, and another one is short when the clock jumps ahead.
+        Two ticks are added: the current one may be almost over, and another can be cut short by a clock
+        jump.
         """
         return -(-promise_ms // self.config.tick_ms) + 2 if promise_ms else 0
 
     def other_voters(self) -> list[NodeId]:
-        """Voters without this node, in a fixed order."""
+        """Return all voters except this node, sorted."""
         return [node for node in sorted(self.membership.voters) if node != self.id]
 
     # -- sending ------------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        """Queue a message: to leave now, or once everything decided so far is durable.
+        """Queue a message, and hold it back if it depends on state that is not durable yet.
 
-        RC-2: any message says "my term is …", so the term and the vote must be durable. RC-3: an
-        accepting reply says "I hold …", so the entries must be too. Everything else, above all a
-        leader's AppendEntries, leaves while the disk still works (RC-4, thesis §10.2.1).
+        Every message carries the term, so the term and vote must be durable (RC-2). A successful
+        AppendEntriesReply also requires the acknowledged entries to be durable (RC-3). All other
+        messages, in particular the leader's AppendEntries, are sent in parallel with the disk write
+        (RC-4, thesis §10.2.1).
         """
         entries_durable = (
             not isinstance(message, AppendEntriesReply)
             or message.rejected
             or message.match_index <= self.log.stable_index
         )
-        may_leave = self.is_state_durable and entries_durable
-        (self.messages if may_leave else self.held_messages).append(message)
+        may_send = self.is_state_durable and entries_durable
+        (self.messages if may_send else self.held_messages).append(message)
 
     # -- roles --------------------------------------------------------------------------------
 
     def redraw_timeout(self) -> None:
-        """Draw a new election time-out (Raft §5.2)."""
+        """Draw a new randomized election timeout (Raft §5.2)."""
         ticks = self.config.election_ticks
         self.timeout = self.random.randrange(ticks, 2 * ticks)
 
     def become_follower(self, term: Term, leader_id: NodeId | None) -> None:
-        """Follow in ``term``. A term never falls; a vote is forgotten only with its term."""
-        assert term >= self.term, "a term never falls"
+        """Become a follower in ``term``. The vote is cleared only if the term increases."""
+        assert term >= self.term, "the term must not decrease"
         was_leader = self.role is Role.LEADER
         changed = (self.role, self.term, self.leader_id) != (Role.FOLLOWER, term, leader_id)
         if term > self.term:
             self.term = term
             self.vote = None
         if self.role is not Role.FOLLOWER:
-            # Its own time-out has nothing to do with the new leader's; a follower keeps its clock,
-            # since only a leader's message or a granted vote may restart it (RC-14).
+            # A former leader or candidate starts a fresh timer. A follower keeps its timer, because
+            # only a message from the leader or a granted vote may reset it (RC-14).
             self.elapsed = 0
             self.redraw_timeout()
         self.role = Role.FOLLOWER
@@ -242,7 +246,7 @@ class Core:
             )
 
     def become_pre_candidate(self) -> None:
-        """Ask around without raising the term (thesis §9.6)."""
+        """Enter the pre-vote phase, which does not increment the term (thesis §9.6)."""
         assert self.role is not Role.LEADER
         self.role = Role.PRE_CANDIDATE
         self.leader_id = None
@@ -252,7 +256,7 @@ class Core:
         self.trace("became_pre_candidate", {"term": self.term, "index": self.log.last_index})
 
     def become_candidate(self) -> None:
-        """Campaign in the next term. The own vote counts once it is durable (RC-2)."""
+        """Become a candidate in the next term. The node's own vote counts once it is durable (RC-2)."""
         assert self.role is not Role.LEADER
         self.role = Role.CANDIDATE
         self.leader_id = None
@@ -264,7 +268,7 @@ class Core:
         self.trace("became_candidate", {"term": self.term, "index": self.log.last_index})
 
     def become_leader(self) -> None:
-        """Lead in the current term, beginning with a no-op (RC-22)."""
+        """Become the leader of the current term and append a no-op (RC-22)."""
         assert self.role is Role.CANDIDATE
         votes = sum(self.votes.values())
         self.role = Role.LEADER
@@ -285,7 +289,7 @@ class Core:
         )
 
     def _drop_leadership(self) -> None:
-        """Forget everything that only a leader knows; waiting reads fail as retryable (RC-32)."""
+        """Clear the leader's state and fail pending reads, which can be retried (RC-32)."""
         self.progress = {}
         self.transfer_to = None
         self.uncommitted_bytes = 0
@@ -293,14 +297,14 @@ class Core:
         for _, _, reads in self.open_rounds:
             self.failed_reads.extend(reads)
         for _, reads in self.confirmed_reads:
-            # Confirmed but not handed out yet: a leader change wins (RC-32).
+            # Reads that are confirmed but not yet returned in a Ready fail too (RC-32).
             self.failed_reads.extend(reads)
         self.waiting_reads = []
         self.open_rounds.clear()
         self.confirmed_reads = []
 
     def track_members(self, next_index: Index) -> None:
-        """Leader: keep one ``Progress`` per other member; new ones begin at ``next_index``."""
+        """Leader: keep one ``Progress`` per other member. New members start at ``next_index``."""
         wanted = [node for node in self.membership.nodes() if node != self.id]
         for node in wanted:
             if node not in self.progress:
@@ -320,7 +324,7 @@ class Core:
     # -- appending ----------------------------------------------------------------------------
 
     def append(self, items: Sequence[tuple[EntryKind, bytes]]) -> LogId:
-        """Leader: append new entries of the current term. Returns the last one's position."""
+        """Leader: append entries in the current term and return the position of the last one."""
         assert self.role is Role.LEADER
         for kind, data in items:
             entry = _new(Entry, (self.log.last_index + 1, self.term, kind, data))

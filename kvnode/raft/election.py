@@ -1,4 +1,4 @@
-"""Elections: PreVote, votes, CheckQuorum and leadership transfer (Raft §5.2, thesis §3.4, §3.10, §9.6)."""
+"""Leader election, pre-vote, check quorum and leadership transfer (Raft §5.2, thesis §3.4, §3.10, §9.6)."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from kvnode.raft.types import NodeId, Role, Term
 def tick_follower(core: Core) -> None:
     """Advance a non-leader's election timer. When it expires, campaign or at least forget the leader.
 
-    A node does not campaign before its last term and vote are durable: no request could leave, and on a disk
-    slower than the timeout each candidate would give up before its requests were sent. A learner never
-    campaigns, but it must not keep reporting a leader that it no longer hears (RC-35).
+    A node does not campaign until its term and vote are durable. It could not send any request, and on
+    a disk slower than the timeout every candidate would give up before its requests were sent. A
+    learner never campaigns, but it must not keep reporting a leader that has gone silent (RC-35).
     """
     core.elapsed += 1
     if core.elapsed < core.timeout:
@@ -33,35 +33,37 @@ def tick_follower(core: Core) -> None:
 
 
 def campaign(core: Core) -> None:
-    """Start with a poll that changes nothing; the real election follows if it is won (RC-15)."""
+    """Start a pre-vote. The real election follows only if the pre-vote succeeds (RC-15)."""
     core.become_pre_candidate()
-    if _count(core) is not VoteResult.PENDING:
+    if _tally(core) is not VoteResult.PENDING:
         return
     for node in core.other_voters():
         core.send(PreVote(core.id, node, Term(core.term + 1), core.log.last))
 
 
 def elect(core: Core, *, transfer: bool) -> None:
-    """Campaign for real, in the next term."""
+    """Increment the term and request votes. ``transfer`` marks an election requested by the leader."""
     core.become_candidate()
     for node in core.other_voters():
         core.send(Vote(core.id, node, core.term, core.log.last, transfer))
 
 
 def own_vote_durable(core: Core) -> None:
-    """The hard state that holds this candidate's vote for itself is on disk: count it.
+    """Count a candidate's vote for itself once that vote is on disk.
 
-    Only now its requests leave, so its time-out begins only now.
+    Its vote requests are sent only now, so the election timer restarts.
     """
     if core.role is Role.CANDIDATE and core.durable == (core.term, core.id):
         core.votes[core.id] = True
         core.elapsed = 0
-        _count(core)
+        _tally(core)
 
 
 def has_heard_leader(core: Core) -> bool:
-    """Whether a leader was heard within the minimum election time-out (thesis §4.2.3, RC-15), or may rely on
-    a promise (RC-34).
+    """Whether this node must ignore vote requests because a leader may still be active.
+
+    That is the case if it heard from a leader within the minimum election timeout (thesis §4.2.3,
+    RC-15), or if it is bound by a lease promise (RC-34).
     """
     return core.has_promised or (
         core.leader_id is not None
@@ -70,9 +72,10 @@ def has_heard_leader(core: Core) -> bool:
 
 
 def suspect_leader(core: Core, node: NodeId) -> None:
-    """The leader's connection broke: count as if it had been silent for a minimum time-out.
+    """Advance the election timer to the minimum timeout if the connection to the leader broke.
 
-    Or as if it will have been when this node's promise ends: else all would campaign in that moment.
+    If a lease promise is active, the timer reaches that value when the promise expires. Otherwise all
+    followers would campaign at the same moment.
     """
     if core.role is Role.FOLLOWER and core.leader_id == node:
         promised = max(0, core.promised_until - core.tick_count)
@@ -80,34 +83,34 @@ def suspect_leader(core: Core, node: NodeId) -> None:
 
 
 def handle_pre_vote(core: Core, message: PreVote) -> None:
-    """Would I vote for this node? Changes no state (RC-13, RC-15)."""
+    """Respond whether this node would vote for the sender, without changing any state (RC-13, RC-15)."""
     if has_heard_leader(core):
         return
     granted = message.term > core.term and core.log.is_up_to_date(message.last)
-    # A refusal carries our own term, so that a candidate that is behind catches up (RC-18).
+    # A rejection carries this node's term, so that a candidate with an older term catches up (RC-18).
     term = message.term if granted else core.term
     core.send(PreVoteReply(core.id, message.sender, term, granted))
 
 
 def handle_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
-    """Count it only in the poll that it belongs to (RC-16)."""
+    """Count a pre-vote response, but only in the pre-vote that it belongs to (RC-16)."""
     if core.role is not Role.PRE_CANDIDATE:
         return
     if message.granted and message.term != core.term + 1:
         return
     core.votes.setdefault(message.sender, message.granted)
-    _count(core)
+    _tally(core)
 
 
 def handle_vote(core: Core, message: Vote) -> None:
-    """Grant at most one vote per term, to a log at least as up to date (Raft §5.4.1, RC-12).
+    """Grant at most one vote per term, to a candidate whose log is up to date (Raft §5.4.1, RC-12).
 
-    A learner, or a node that does not know its membership yet, answers too: it may be a voter that
-    has not heard of it (RC-20).
+    Learners and nodes without a membership respond too, because they may have become voters without
+    knowing it yet (RC-20).
     """
     assert message.term == core.term
     if core.has_promised and not message.transfer:
-        return  # also in a term that was learned from somebody else
+        return  # the promise also holds in a term learned from another node
     free = core.vote is None and core.leader_id is None
     granted = (free or core.vote == message.sender) and core.log.is_up_to_date(message.last)
     if granted:
@@ -118,14 +121,14 @@ def handle_vote(core: Core, message: Vote) -> None:
 
 
 def handle_vote_reply(core: Core, message: VoteReply) -> None:
-    """Count an answer of this very term."""
+    """Count a vote response of the current term."""
     if core.role is Role.CANDIDATE and message.term == core.term:
         core.votes.setdefault(message.sender, message.granted)
-        _count(core)
+        _tally(core)
 
 
-def _count(core: Core) -> VoteResult:
-    """Act on the poll as it stands."""
+def _tally(core: Core) -> VoteResult:
+    """Tally the votes so far, and change role if the outcome is decided."""
     result = vote_result(core.membership.voters, core.votes)
     match result, core.role:
         case VoteResult.WON, Role.PRE_CANDIDATE:
@@ -144,7 +147,7 @@ def _count(core: Core) -> VoteResult:
 
 
 def check_quorum(core: Core) -> None:
-    """Step down when a quorum has been silent for an election time-out (thesis §6.2, RC-17)."""
+    """Step down if no quorum has responded within an election timeout (thesis §6.2, RC-17)."""
     if has_majority(core.membership.voters, reachable(core)):
         return
     core.trace("lost_quorum", {"term": core.term, "index": core.log.commit_index})
@@ -152,27 +155,30 @@ def check_quorum(core: Core) -> None:
 
 
 def reachable(core: Core) -> frozenset[NodeId]:
-    """Leader: members heard within an election time-out, itself included.
+    """Leader: return this node and the members heard from within an election timeout.
 
-    Who was never heard by this leader has credit for the first one: it had no time to answer yet.
+    A member that has not responded to this leader yet counts as reachable for the first election
+    timeout.
     """
     heard = {node for node, progress in core.progress.items() if was_heard(core, progress)}
     return frozenset(heard | {core.id})
 
 
 def was_heard(core: Core, progress: Progress) -> bool:
-    """Leader: whether a member was heard within an election time-out."""
+    """Leader: whether a member was heard from within an election timeout."""
     return progress.heard_tick > core.tick_count - core.config.election_ticks
 
 
 def answering(core: Core) -> frozenset[NodeId]:
-    """Leader: ``reachable`` without the credit."""
+    """Leader: return the reachable members, except those that have never responded to this leader."""
     silent = {node for node, progress in core.progress.items() if not progress.answered}
     return reachable(core) - silent
 
 
 def start_transfer(core: Core, target: NodeId) -> None:
-    """Hand leadership to ``target``: catch it up, then tell it to campaign (thesis §3.10, RC-19)."""
+    """Start a leadership transfer: bring ``target`` up to date, then send TimeoutNow (thesis §3.10,
+    RC-19).
+    """
     assert core.role is Role.LEADER
     assert target in core.membership.voters
     assert target != core.id
@@ -183,25 +189,25 @@ def start_transfer(core: Core, target: NodeId) -> None:
 
 
 def advance_transfer(core: Core) -> None:
-    """Send TimeoutNow as soon as the target holds everything."""
+    """Send TimeoutNow as soon as the transfer target has the whole log."""
     target = core.transfer_to
     if target is not None and core.progress[target].match_index == core.log.last_index:
-        # It may obey at any time in this term, however late it hears of it.
+        # The message can be delayed, so the target may campaign at any time in this term.
         core.lease_is_over = True
         core.send(TimeoutNow(core.id, target, core.term))
 
 
 def name_successor(core: Core) -> None:
-    """A leader that stops leading for good: whoever holds most campaigns at once (thesis §4.2.2).
+    """Send TimeoutNow to the most up-to-date voter when a removed leader steps down (thesis §4.2.2).
 
-    Else the cluster would wait for an election time-out. Nothing depends on its arrival.
+    This saves the cluster an election timeout. Losing the message is harmless.
     """
     held = [(core.progress[voter].match_index, voter) for voter in core.other_voters()]
     core.send(TimeoutNow(core.id, max(held)[1], core.term))
 
 
 def tick_transfer(core: Core) -> None:
-    """Give up after one election time-out and accept proposals again (RC-19)."""
+    """Abort a leadership transfer after one election timeout and accept proposals again (RC-19)."""
     if core.transfer_to is None:
         return
     core.transfer_elapsed += 1
@@ -211,6 +217,6 @@ def tick_transfer(core: Core) -> None:
 
 
 def handle_timeout_now(core: Core, message: TimeoutNow) -> None:
-    """The leader asks this node to take over: no poll first, since it is expected (RC-19)."""
+    """Start an election at the leader's request, skipping the pre-vote (RC-19)."""
     if core.role is Role.FOLLOWER and core.is_voter and core.leader_id == message.sender:
         elect(core, transfer=True)

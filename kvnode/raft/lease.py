@@ -1,17 +1,17 @@
-"""Leases: a leader that answers reads without a round (thesis §6.4.1, RC-34).
+"""Leader leases, which let the leader serve reads without a heartbeat round (thesis §6.4.1, RC-34).
 
-A leader that wants a lease asks the voters for it with each heartbeat. Who grants it promises to help nobody
-else to lead for the time that was asked for: it refuses polls and votes, and does not campaign. So as long as
-a majority's promises hold, nobody else can have committed anything.
+The leader requests a lease from the voters with each heartbeat. A voter that grants it *promises* not
+to grant pre-votes or votes, and not to campaign, for the requested duration. While the promises of a
+majority hold, no other leader can have committed anything.
 
-- A promise runs from when the question arrived, and the lease from when it was *sent*, which is earlier. The
-  answer repeats that moment, so that late and doubled answers say nothing wrong.
-- A promise outlives the term, the connection and the process: see ``RaftConfig.promise_ms``.
-- It does not bind against the leader's own wish: a vote for whoever it hands leadership to is granted. So a
-  leader that has told anybody to take over has no lease for the rest of its term.
+- A promise starts when the request arrives, but the lease starts when the request was *sent*, which is
+  earlier. The response echoes the send time, so delayed and duplicated responses are harmless.
+- A promise survives term changes, disconnects and restarts; see ``RaftConfig.promise_ms``.
+- A promise does not block a leadership transfer: the target still gets the vote. A leader that has sent
+  TimeoutNow therefore has no lease for the rest of its term.
 
-The core knows ticks only, which may come late but never early. That is right for promises, and wrong for the
-lease: its holder compares moments of a clock (``kvnode.replica.lease``).
+The core measures time in ticks, which can be late but never early. That is safe for promises but not
+for the lease, so the leader checks the lease against a real clock (``kvnode.replica.lease``).
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from kvnode.raft.quorum import majority_index
 from kvnode.raft.types import Index, Role
 
 PROMISE_MS_MAX: Final = 10_000
-"""Nobody promises more: for so long a cluster may be without a leader."""
+"""The longest promise that a node gives. A cluster can be without a leader for this long."""
 
 
 def ask(core: Core, now_us: int, promise_ms: int) -> None:
-    """Leader: ask all voters for a lease that begins now."""
+    """Leader: request a lease that starts at ``now_us`` from all voters."""
     core.lease_us = now_us
     for voter in core.other_voters():
         core.send(Lease(core.id, voter, core.term, now_us, promise_ms))
 
 
 def handle_lease(core: Core, message: Lease) -> None:
-    """Promise what the leader asks for, if the disk knows that this node may have promised so much."""
+    """Grant the requested promise, provided that a promise of this length is recorded on disk."""
     if message.promise_ms > PROMISE_MS_MAX:
         return
     core.promise_wanted_ms = max(core.promise_wanted_ms, message.promise_ms)
@@ -45,17 +45,18 @@ def handle_lease(core: Core, message: Lease) -> None:
 
 
 def handle_lease_reply(core: Core, message: LeaseReply) -> None:
-    """A voter has promised, at ``asked_us`` or later."""
+    """Record that a voter gave its promise at or after ``asked_us``."""
     progress = core.progress.get(message.sender)
     if progress is not None and message.asked_us <= core.lease_us:
         progress.lease_us = max(progress.lease_us, message.asked_us)
 
 
 def since(core: Core) -> int:
-    """Return when a majority was last asked for the lease that it granted; 0: there is none.
+    """Return the time of the latest lease request that a majority has granted, or 0 if there is no
+    lease.
 
-    The voters are those of this moment. Majorities of memberships that differ by one voter overlap, and a
-    second change begins only when the first one is committed (RC-42, RC-43).
+    Using the current voters is safe: the majorities of memberships that differ by one voter overlap,
+    and a second change starts only after the first is committed (RC-42, RC-43).
     """
     if (
         core.role is not Role.LEADER

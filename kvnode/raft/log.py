@@ -1,9 +1,9 @@
-"""The log in memory: entries after the base, and how far each stage has come.
+"""The in-memory Raft log: the entries after the base, and the progress of each processing stage.
 
-    base < … <= applied_index <= min(commit_index, stable_index) <= last_index
-                handed_index: given to the disk, not yet confirmed
+    base.index <= applied_index <= min(commit_index, stable_index) <= last_index
 
-Everything that is retained is held in memory; the driver bounds it by compaction.
+Entries up to ``handed_index`` have been passed to the disk, and entries up to ``stable_index`` are
+synced. All retained entries are held in memory; the driver limits their size by compaction.
 """
 
 from __future__ import annotations
@@ -21,17 +21,19 @@ _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Size used for every bound on entries."""
+    """Return the size of an entry, as counted by every size limit."""
     return len(entry.data) + ENTRY_OVERHEAD
 
 
 class RaftLog:
-    """Entries ``base.index + 1 … last_index``, contiguous, and the memberships among them."""
+    """The contiguous entries from ``base.index + 1`` to ``last_index``, and the memberships they
+    contain.
+    """
 
     __slots__ = (
         "_entries",
         "_memberships",
-        "_tickets",
+        "_pending_writes",
         "applied_index",
         "base",
         "bytes",
@@ -41,10 +43,10 @@ class RaftLog:
     )
 
     def __init__(self, base: LogId, membership: Membership, entries: Sequence[Entry]) -> None:
-        """Start from what the disk holds: all of it is stable.
+        """Initialize the log with the entries loaded from disk, all of which are stable.
 
         Raises:
-            InvariantBroken: The entries are not contiguous from the base, or their terms fall.
+            InvariantBroken: The entries do not follow the base contiguously, or their terms decrease.
         """
         self.base = base
         self._entries = list(entries)
@@ -52,31 +54,31 @@ class RaftLog:
         self.applied_index = base.index
         self.bytes = 0
         self._memberships: list[tuple[Index, Membership]] = [(base.index, membership)]
-        # One number per write that is under way: the highest index whose durability it proves.
-        self._tickets: list[Index] = []
+        # For each disk write in progress, the highest index that is durable once it completes.
+        self._pending_writes: list[Index] = []
         previous = base
         for entry in self._entries:
             if entry.index != previous.index + 1 or entry.term < previous.term:
                 raise InvariantBroken(f"log entry {entry.id} follows {previous}")
             previous = entry.id
-            self._count_in(entry)
+            self._account_for(entry)
         self.stable_index = self.handed_index = self.last_index
 
-    # -- looking ------------------------------------------------------------------------------
+    # -- queries ------------------------------------------------------------------------------
 
     @property
     def first_index(self) -> Index:
-        """Index of the first retained entry; ``last_index + 1`` when there is none."""
+        """Index of the first retained entry, or ``last_index + 1`` if the log is empty."""
         return Index(self.base.index + 1)
 
     @property
     def last_index(self) -> Index:
-        """Index of the last entry; the base's when there is none."""
+        """Index of the last entry, or of the base if the log is empty."""
         return Index(self.base.index + len(self._entries))
 
     @property
     def last(self) -> LogId:
-        """Position of the last entry; the base when there is none."""
+        """Position of the last entry, or the base if the log is empty."""
         return self._entries[-1].id if self._entries else self.base
 
     @property
@@ -86,16 +88,16 @@ class RaftLog:
 
     @property
     def membership_index(self) -> Index:
-        """Where the newest membership was appended."""
+        """Index of the newest membership entry, or of the base if that entry was compacted."""
         return self._memberships[-1][0]
 
     def membership_at(self, index: Index) -> Membership:
-        """The membership in force at ``index`` (not below the base)."""
+        """Return the membership in effect at ``index``, which must not be below the base."""
         assert index >= self.base.index, "compacted"
         return next(m for at, m in reversed(self._memberships) if at <= index)
 
     def term_at(self, index: Index) -> Term | None:
-        """Term of the entry at ``index``; None when compacted away or beyond the end."""
+        """Return the term of the entry at ``index``, or None if it is compacted or beyond the end."""
         position = index - self.base.index
         if position == 0:
             return self.base.term
@@ -104,7 +106,7 @@ class RaftLog:
         return None
 
     def matches(self, at: LogId) -> bool:
-        """Whether the log holds exactly this entry (or has it as its base)."""
+        """Whether the log contains an entry with this index and term, or has it as its base."""
         return self.term_at(at.index) == at.term
 
     def is_up_to_date(self, last: LogId) -> bool:
@@ -113,12 +115,14 @@ class RaftLog:
         return (last.term, last.index) >= (mine.term, mine.index)
 
     def slice(self, start: Index, stop: Index, bytes_max: int) -> tuple[Entry, ...]:
-        """Entries in ``[start, stop)``, cut at ``bytes_max`` but never to less than one entry."""
+        """Return the entries in ``[start, stop)`` up to ``bytes_max``. The first entry may exceed the
+        limit.
+        """
         assert self.first_index <= start <= stop <= self.last_index + 1, (start, stop)
         low = start - self.base.index - 1
         high = low + (stop - start)
         size = 0
-        # Measured before it is copied: a follower far behind asks for one small part after another.
+        # Measure before copying, because a lagging follower fetches a long range in many small slices.
         for position in range(low, high):
             size += len(self._entries[position].data) + ENTRY_OVERHEAD
             if size > bytes_max and position > low:
@@ -127,36 +131,36 @@ class RaftLog:
         return tuple(self._entries[low:high])
 
     def bytes_after(self, index: Index) -> int:
-        """Bytes of all entries after ``index``."""
+        """Return the total size of the entries after ``index``."""
         low = max(0, index - self.base.index)
         return sum(entry_bytes(entry) for entry in self._entries[low:])
 
     def find_conflict(self, index: Index, term: Term) -> LogId:
-        """Return the last position at or before ``index`` whose term is not above ``term``.
+        """Return the last position at or before ``index`` whose term is at most ``term``.
 
-        Where a leader and a follower may still agree (RC-26). Never below the base. Terms never fall
-        along a log, so it is bisected.
+        This is the last point at which the leader's and a follower's logs can still agree (RC-26). The
+        result is never below the base. Terms never decrease along a log, which permits a binary search.
         """
         high = max(0, min(index, self.last_index) - self.base.index)
         count = bisect_right(self._entries, term, 0, high, key=attrgetter("term"))
         return self._entries[count - 1].id if count else self.base
 
-    # -- changing -----------------------------------------------------------------------------
+    # -- changes ------------------------------------------------------------------------------
 
     def append(self, entry: Entry) -> None:
-        """Append a leader's own entry."""
-        assert entry.index == self.last_index + 1, "a leader only appends"
+        """Append an entry that directly follows the last one."""
+        assert entry.index == self.last_index + 1, "entries must be appended in order"
         self._entries.append(entry)
-        self._count_in(entry)
+        self._account_for(entry)
 
     def append_after(self, prev: LogId, entries: Sequence[Entry]) -> Index | None:
-        """Append what a leader sent (Raft §5.3).
+        """Append entries received from the leader (Raft §5.3).
 
-        Cuts only at a real conflict, so that old, short or doubled requests never remove newer
-        matching entries (RC-23).
+        The log is truncated only at a real conflict, so a stale, short or duplicated request never
+        removes newer matching entries (RC-23).
 
         Returns:
-            The last index proven to match the leader's log; None when ``prev`` does not match.
+            The last index known to match the leader's log, or None if ``prev`` does not match.
 
         Raises:
             InvariantBroken: The conflict is at or below the commit index (RC-24).
@@ -174,13 +178,13 @@ class RaftLog:
         return Index(prev.index + len(entries))
 
     def check_committed(self, prev: LogId, entries: Sequence[Entry]) -> None:
-        """Compare what a leader sent from below the commit index with what is committed here.
+        """Check that entries from the leader agree with the locally committed entries.
 
-        ``prev`` is below the commit index. By the log matching property the last position
-        that both hold speaks for all before it.
+        ``prev`` is below the commit index. By the Log Matching property it is enough to compare the
+        last position that both sides have.
 
         Raises:
-            InvariantBroken: A leader lacks a committed entry, or this node holds a wrong one (RC-24).
+            InvariantBroken: The leader lacks a committed entry, or this node has a wrong one (RC-24).
         """
         overlap = min(len(entries), self.commit_index - prev.index)
         last = entries[overlap - 1].id if overlap > 0 else prev
@@ -201,20 +205,24 @@ class RaftLog:
         del self._entries[low:]
         while self._memberships[-1][0] >= start:
             self._memberships.pop()
-        # Writes under way no longer prove anything from here on: the same index may be written
-        # again, with the same term even, and its first completion must not count for it (RC-5).
+        # Writes in progress no longer count from this index on. The same index may be written again,
+        # even with the same term, and the earlier write must not mark it as stable (RC-5).
         kept = Index(start - 1)
         self.stable_index = min(self.stable_index, kept)
         self.handed_index = min(self.handed_index, kept)
-        self._tickets = [min(ticket, kept) for ticket in self._tickets]
+        self._pending_writes = [min(index, kept) for index in self._pending_writes]
 
-    def _count_in(self, entry: Entry) -> None:
+    def _account_for(self, entry: Entry) -> None:
         self.bytes += len(entry.data) + ENTRY_OVERHEAD
         if entry.kind == _MEMBERSHIP:
             self._memberships.append((entry.index, Membership.decode(entry.data)))
 
     def commit_to(self, index: Index) -> bool:
-        """Raise the commit index. Returns whether it rose. Never beyond the log's end."""
+        """Advance the commit index and return whether it changed.
+
+        Raises:
+            InvariantBroken: ``index`` is beyond the end of the log (RC-25).
+        """
         if index <= self.commit_index:
             return False
         if index > self.last_index:
@@ -224,22 +232,24 @@ class RaftLog:
         self.commit_index = index
         return True
 
-    # -- the disk -----------------------------------------------------------------------------
+    # -- persisting and applying --------------------------------------------------------------
 
     def hand_out(self) -> tuple[Entry, ...]:
-        """Entries that the disk has not been given yet; opens a ticket that ``stable_to`` closes."""
+        """Start a disk write and return the entries not yet passed to the disk. ``stable_to`` completes
+        it.
+        """
         entries = tuple(self._entries[self.handed_index - self.base.index :])
         self.handed_index = self.last_index
-        self._tickets.append(self.handed_index)
+        self._pending_writes.append(self.handed_index)
         return entries
 
     def stable_to(self) -> None:
-        """The oldest ticket's write is durable."""
-        proven = self._tickets.pop(0)
+        """Mark the entries of the oldest write in progress as stable."""
+        proven = self._pending_writes.pop(0)
         self.stable_index = max(self.stable_index, proven)
 
     def take_committed(self, bytes_max: int) -> tuple[Entry, ...]:
-        """Entries to apply next: committed, and stable on this node's own disk."""
+        """Take the next entries to apply: those that are both committed and locally stable."""
         ready = min(self.commit_index, self.stable_index)
         if ready <= self.applied_index:
             return ()
@@ -248,7 +258,7 @@ class RaftLog:
         return entries
 
     def compact(self, index: Index) -> LogId:
-        """Forget entries up to ``index``, which has been applied. Returns the new base."""
+        """Discard the entries up to ``index``, which must be applied, and return the new base."""
         assert self.base.index <= index <= self.applied_index, (self.base, index)
         term = self.term_at(index)
         assert term is not None
@@ -262,15 +272,15 @@ class RaftLog:
         return self.base
 
     def reset(self, base: LogId, membership: Membership) -> None:
-        """Replace everything by a snapshot's end (RC-37). The snapshot itself is durable already."""
-        assert base.index > self.commit_index, "a snapshot never takes the log back"
+        """Discard the whole log and continue after a snapshot, which is already durable (RC-37)."""
+        assert base.index > self.commit_index, "the snapshot must be beyond the commit index"
         self.base = base
         self._entries = []
         self._memberships = [(base.index, membership)]
         self.bytes = 0
         self.commit_index = self.applied_index = base.index
         self.handed_index = base.index
-        # Nothing is stable until the disk has taken the reset: an answer to a doubled request must
-        # not claim the snapshot's end before (RC-3).
+        # Nothing is stable until the reset is on disk. Otherwise the response to a duplicated request
+        # could acknowledge the snapshot too early (RC-3).
         self.stable_index = Index(0)
-        self._tickets = [Index(0)] * len(self._tickets)
+        self._pending_writes = [Index(0)] * len(self._pending_writes)

@@ -1,8 +1,8 @@
-"""The wire vocabulary of Raft: one named tuple per message.
+"""Raft messages, one named tuple per type.
 
-Every message starts with ``sender``, ``to`` and ``term``. Except for ``PreVote`` and granted
-``PreVoteReply``, ``term`` is the sender's current term and has been durable since before the message
-left (RC-2). The order of the fields is the order on the wire.
+Every message starts with ``sender``, ``to`` and ``term``. Except in ``PreVote`` and in a granted
+``PreVoteReply``, ``term`` is the sender's current term, which was durable before the message was sent
+(RC-2). Fields are encoded in the order in which they are declared.
 """
 
 from __future__ import annotations
@@ -12,43 +12,43 @@ from typing import Final, NamedTuple
 from kvnode.raft.types import Entry, Index, LogId, NodeId, SnapshotMeta, Term
 
 LEVELS: Final = {"Lease": 1, "LeaseReply": 1}
-"""See ``kvnode.feature_levels``."""
+"""The feature level that each newer message requires; see ``kvnode.feature_levels``."""
 
 
 class PreVote(NamedTuple):
-    """Would you vote for me in ``term``? Changes nothing at either end (thesis §9.6)."""
+    """Asks whether the receiver would vote for the sender. Changes no state (thesis §9.6)."""
 
     sender: NodeId
     to: NodeId
     term: Term
-    """The term that the sender would campaign in: its own + 1."""
+    """The term in which the sender would campaign: its current term + 1."""
     last: LogId
     """Last entry of the sender's log (Raft §5.4.1)."""
 
 
 class PreVoteReply(NamedTuple):
-    """Answer to ``PreVote``."""
+    """Response to ``PreVote``."""
 
     sender: NodeId
     to: NodeId
     term: Term
-    """The request's term when granted, the replier's own when refused."""
+    """The request's term if granted, otherwise the responder's current term."""
     granted: bool
 
 
 class Vote(NamedTuple):
-    """Vote for me in ``term`` (Raft §5.2)."""
+    """Requests a vote in ``term``. The paper calls it RequestVote (Raft §5.2)."""
 
     sender: NodeId
     to: NodeId
     term: Term
     last: LogId
     transfer: bool
-    """Set when the leader asked for this election, so that stickiness does not refuse it (RC-19)."""
+    """Set in a leadership transfer, so that nodes with an active leader still vote (RC-19)."""
 
 
 class VoteReply(NamedTuple):
-    """Answer to ``Vote``; sent only once the vote is durable (RC-2)."""
+    """Response to ``Vote``, sent only after the vote is durable (RC-2)."""
 
     sender: NodeId
     to: NodeId
@@ -57,7 +57,7 @@ class VoteReply(NamedTuple):
 
 
 class AppendEntries(NamedTuple):
-    """Entries that follow ``prev`` (Raft §5.3). May be empty: a probe."""
+    """Replicates the entries that follow ``prev`` (Raft §5.3). Without entries it is a probe."""
 
     sender: NodeId
     to: NodeId
@@ -68,23 +68,24 @@ class AppendEntries(NamedTuple):
 
 
 class AppendEntriesReply(NamedTuple):
-    """How far the sender's durable log is known to match the leader's (RC-3)."""
+    """Reports how far the sender's durable log is known to match the leader's (RC-3)."""
 
     sender: NodeId
     to: NodeId
     term: Term
     prev_index: Index
-    """``prev.index`` of the request that this answers; tells late refusals from current ones."""
+    """``prev.index`` of the request, which lets the leader recognize stale rejections."""
     rejected: bool
     match_index: Index
-    """Accepted: the last index proven to match and durable. Refused: where a search may go on: no
-    entry after it can match (RC-26)."""
+    """On success, the last index that matches and is durable. On rejection, a hint for the next probe:
+    no later entry can match (RC-26).
+    """
     hint_term: Term
-    """Refused: the replier's term at ``match_index``; 0 otherwise."""
+    """On rejection, the responder's term at ``match_index``; otherwise 0."""
 
 
 class Heartbeat(NamedTuple):
-    """The leader is alive (Raft §5.2). Carries no entries and never waits behind any (RC-69)."""
+    """Asserts leadership (Raft §5.2). Carries no entries and is never queued behind any (RC-69)."""
 
     sender: NodeId
     to: NodeId
@@ -92,11 +93,11 @@ class Heartbeat(NamedTuple):
     commit_index: Index
     """At most the receiver's ``match_index`` (RC-25)."""
     read_round: int
-    """Number of the newest ReadIndex round, 0 before the first; rises within a term (RC-31)."""
+    """Number of the newest ReadIndex round, or 0 before the first. Increases within a term (RC-31)."""
 
 
 class HeartbeatReply(NamedTuple):
-    """Confirms the sender's leadership for every round up to ``read_round``."""
+    """Confirms the receiver's leadership for every round up to ``read_round``."""
 
     sender: NodeId
     to: NodeId
@@ -105,10 +106,10 @@ class HeartbeatReply(NamedTuple):
 
 
 class InstallSnapshot(NamedTuple):
-    """Replace your state by this snapshot (thesis §5.1).
+    """Tells a follower to replace its state with a snapshot (thesis §5.1).
 
-    The leader's core emits it to say "stream one"; the driver streams its newest state, and the
-    receiver's driver steps this message into its core once the whole stream is durable on its disk.
+    When the leader's core emits this message, the driver streams its newest state instead of sending
+    it. The receiving driver passes the message to its core once the whole stream is durable.
     """
 
     sender: NodeId
@@ -118,7 +119,7 @@ class InstallSnapshot(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """Campaign at once: leadership is being handed to you (thesis §3.10)."""
+    """Tells the target of a leadership transfer to campaign immediately (thesis §3.10)."""
 
     sender: NodeId
     to: NodeId
@@ -126,25 +127,25 @@ class TimeoutNow(NamedTuple):
 
 
 class Lease(NamedTuple):
-    """Promise me to help nobody else to lead for a while (thesis §6.4.1, RC-34)."""
+    """Asks a voter to promise not to vote or campaign for a while (thesis §6.4.1, RC-34)."""
 
     sender: NodeId
     to: NodeId
     term: Term
     asked_us: int
-    """When it was asked, by the sender's clock; nobody else understands it."""
+    """Send time on the leader's clock. Opaque to the receiver."""
     promise_ms: int
-    """For how long, from when it arrives."""
+    """Duration of the promise, counted from the arrival of the message."""
 
 
 class LeaseReply(NamedTuple):
-    """Promised."""
+    """Grants the promise requested by ``Lease``."""
 
     sender: NodeId
     to: NodeId
     term: Term
     asked_us: int
-    """Of the request."""
+    """Copied from the request."""
 
 
 Message = (

@@ -1,12 +1,12 @@
-"""What a leader knows about one follower, and how much it may send it (RC-68).
+"""The leader's replication state and flow control for one follower (RC-68).
 
-PROBE      one message at a time until the follower's position is known
-REPLICATE  pipelined, bounded in messages and bytes
-SNAPSHOT   nothing: a snapshot is on its way
+PROBE      one message at a time, until the follower's log position is known
+REPLICATE  pipelined, with limits on the messages and bytes in flight
+SNAPSHOT   no entries, because a snapshot is being sent
 
-A read replica decides nothing, and there may be hundreds. So it gets only what is committed, and that rarely:
-at most once in ``pace`` ticks, unless it waits for something, see ``hurry``. Each has its own ticks, so that
-not all of them are due at the same moment.
+Read replicas do not vote, and there can be hundreds. They receive only committed entries, at most once
+every ``pace`` ticks unless they are waiting for an entry (see ``hurry``). Their ticks are staggered so
+that they are not all due at the same time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """One follower, seen by the leader. Constant memory, however slow the follower is."""
+    """The leader's view of one follower. Its size is limited, however slow the follower is."""
 
     __slots__ = (
         "answered",
@@ -49,55 +49,60 @@ class Progress:
     )
 
     def __init__(self, next_index: Index, tick: int) -> None:
-        """Start probing at ``next_index``, as if heard at ``tick``."""
+        """Start probing at ``next_index``, and treat the follower as last heard from at ``tick``."""
         self.match_index = Index(0)
-        """Highest index known to be durable there and equal to ours."""
+        """Highest index known to be durable on the follower and to match the leader's log."""
         self.next_index = next_index
-        """First index to send next; always above ``match_index``."""
+        """Index of the next entry to send; always above ``match_index``."""
         self.state = ProgressState.PROBE
         self.probe_sent = False
         self.probe_tick = 0
-        """The leader's tick at which it last probed; a probe is repeated once per heartbeat interval."""
+        """Tick of the last probe. A probe is repeated at most once per heartbeat interval."""
         self.losses = 0
-        """How often entries were lost with their connection, less what was acknowledged since. It may be
-        their number or their size that the follower refuses, so each time half as many are sent."""
+        """Number of connections lost with entries in flight, minus later acknowledgements. The follower
+        may be rejecting messages as too large, so each loss halves the number of entries per message.
+        """
         self.inflight: deque[tuple[Index, int]] = deque()
-        """(last index, bytes) of each AppendEntries under way, while replicating."""
+        """Last index and size in bytes of each unacknowledged AppendEntries, in REPLICATE."""
         self.inflight_bytes = 0
         self.heard_tick = tick
-        """The leader's tick at which it last heard from the follower (RC-17)."""
+        """Tick at which the leader last heard from the follower (RC-17)."""
         self.answered = False
-        """Whether it was heard at all by this leader; until then ``heard_tick`` is only credit."""
+        """Whether the follower has responded to this leader. Until then ``heard_tick`` is a grace
+        period.
+        """
         self.read_round = 0
-        """Highest read round that it confirmed in this term."""
+        """Highest read round that the follower confirmed in this term."""
         self.lease_us = 0
-        """When it was asked for the newest promise that it gave, by the leader's clock (RC-34)."""
+        """Send time of the newest lease request that the follower granted, on the leader's clock
+        (RC-34).
+        """
         self.snapshot_index = Index(0)
-        """While in SNAPSHOT: the position that the stream will bring it to at least."""
+        """In SNAPSHOT: the lowest index that the snapshot can end at."""
         self.commit_sent = Index(0)
-        """Highest commit index that it was told."""
+        """Highest commit index sent to the follower."""
         self.pace = 0
-        """A read replica: ticks from one message to the next; 0: it is none."""
+        """Ticks between messages to a read replica; 0 for other members."""
         self.phase = 0
-        """A read replica: which ticks are its own."""
+        """Offset of a read replica's ticks within ``pace``."""
         self.next_tick = 0
-        """A read replica: the tick before which it gets no further entries."""
+        """A read replica receives no more entries before this tick."""
 
     def is_own_tick(self, tick: int) -> bool:
-        """Whether a read replica is to hear from the leader in this tick."""
+        """Whether the follower is a read replica that is due for a message in this tick."""
         return self.pace > 0 and (tick - self.phase) % self.pace == 0
 
     def rest(self, tick: int) -> None:
-        """A read replica got entries: the next ones leave in the next tick of its own."""
+        """Delay further entries to a read replica until its next scheduled tick."""
         if self.pace:
             self.next_tick = tick + self.pace - (tick - self.phase) % self.pace
 
     def hurry(self) -> None:
-        """It waits for what is committed by now: send that at once."""
+        """Cancel a read replica's delay, because it is waiting for committed entries."""
         self.next_tick = 0
 
     def is_paused(self, messages_max: int, bytes_max: int) -> bool:
-        """Whether nothing may be sent now."""
+        """Whether flow control currently forbids sending entries."""
         match self.state:
             case ProgressState.PROBE:
                 return self.probe_sent
@@ -107,17 +112,17 @@ class Progress:
                 return True
 
     def lost(self, losses_max: int) -> None:
-        """The connection broke: what was under way did not arrive, or was refused."""
+        """Record a broken connection. It counts as a loss if entries or a probe were in flight."""
         if self.inflight or (self.state is ProgressState.PROBE and self.probe_sent):
             self.losses = min(losses_max, self.losses + 1)
 
     def heard(self, tick: int) -> None:
-        """A message of the leader's term came from it."""
+        """Record that the follower sent a message in the leader's term."""
         self.heard_tick = tick
         self.answered = True
 
     def sent(self, last_index: Index, size: int, count: int, tick: int) -> None:
-        """Account for an AppendEntries with ``count`` entries that ends in ``last_index``."""
+        """Record a sent AppendEntries with ``count`` entries that ends at ``last_index``."""
         if self.state is ProgressState.REPLICATE:
             if count:
                 self.next_index = Index(last_index + 1)
@@ -128,20 +133,21 @@ class Progress:
             self.await_answer(tick)
 
     def await_answer(self, tick: int) -> None:
-        """Send no probe before an answer, or a heartbeat interval later (see ``retry_probe``)."""
+        """Pause probing until the follower responds; see ``retry_probe``."""
         self.probe_sent = True
         self.probe_tick = tick
 
     def retry_probe(self, tick: int, interval: int) -> None:
-        """A sign of life: the probe may have been lost.
+        """Allow another probe after a heartbeat response, because the last one may have been lost.
 
-        Not at each sign, since read rounds bring many, and a probe can carry a megabyte.
+        This happens at most once per ``interval``: read rounds cause many responses, and a probe can
+        carry a megabyte.
         """
         if tick - self.probe_tick >= interval:
             self.probe_sent = False
 
     def acknowledged(self, index: Index) -> bool:
-        """The follower holds everything up to ``index``. Returns whether that was news."""
+        """Record that the follower has all entries up to ``index``. Return whether ``match_index`` rose."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         self.next_index = max(self.next_index, Index(index + 1))
@@ -153,15 +159,15 @@ class Progress:
         return True
 
     def refused(self, prev_index: Index, next_index: Index) -> bool:
-        """The follower refused an AppendEntries after ``prev_index``; go on at ``next_index``.
+        """Handle a rejection of the entries after ``prev_index``, with ``next_index`` as the hint.
 
         Returns:
-            False when the refusal is stale and must be ignored (RC-26), or a snapshot is on its way.
+            False if the rejection is ignored, because it is stale (RC-26) or a snapshot is being sent.
         """
         if self.state is ProgressState.SNAPSHOT:
             return False
         if prev_index <= self.match_index:
-            return False  # It holds that entry durably, so this was said before it did.
+            return False  # Stale: the follower has since acknowledged that entry.
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
             return True
@@ -172,7 +178,7 @@ class Progress:
         return True
 
     def become_probe(self) -> None:
-        """Find the follower's position again, from what it is known to hold."""
+        """Switch to PROBE, starting after the last entry that the follower is known to have."""
         known = self.match_index
         if self.state is ProgressState.SNAPSHOT:
             known = max(known, self.snapshot_index)
@@ -180,12 +186,12 @@ class Progress:
         self.next_index = Index(known + 1)
 
     def become_replicate(self) -> None:
-        """The position is known: pipeline from there."""
+        """Switch to REPLICATE, starting after ``match_index``."""
         self._reset(ProgressState.REPLICATE)
         self.next_index = Index(self.match_index + 1)
 
     def become_snapshot(self, index: Index) -> None:
-        """A snapshot that reaches at least ``index`` is on its way."""
+        """Switch to SNAPSHOT while a snapshot at ``index`` or later is sent."""
         self._reset(ProgressState.SNAPSHOT)
         self.snapshot_index = index
 

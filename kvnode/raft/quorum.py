@@ -1,4 +1,4 @@
-"""Arithmetic of majorities. Pure functions over plain values."""
+"""Majority arithmetic, as pure functions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvnode.raft.types import Index, NodeId
 
 
 class VoteResult(Enum):
-    """Outcome of a poll so far."""
+    """Outcome of an election or pre-vote so far."""
 
     PENDING = "pending"
     WON = "won"
@@ -23,23 +23,23 @@ def majority(count: int) -> int:
 
 
 def majority_index(voters: frozenset[NodeId], match_index: Mapping[NodeId, Index]) -> Index:
-    """Return the highest index that a majority of ``voters`` holds durably.
+    """Return the highest index that is durable on a majority of ``voters``.
 
     Args:
-        voters: Members that count; learners excluded. Not empty.
+        voters: The voting members. Must not be empty.
         match_index: Highest durable index per member. A missing member counts as 0.
 
     Returns:
-        An index; 0 when no entry is on a majority. It can be lower than an earlier answer after a
-        leader change, so the caller keeps the maximum. Whether it may be *committed* is not decided
-        here: the entry must also belong to the leader's term (Raft §5.4.2).
+        The index, or 0 if no entry is on a majority. After a leader change it can be lower than an
+        earlier result, so the caller keeps the maximum. The entry can be *committed* only if it also
+        belongs to the leader's term, which the caller checks (Raft §5.4.2).
     """
     held = sorted((match_index.get(voter, Index(0)) for voter in voters), reverse=True)
     return held[majority(len(voters)) - 1]
 
 
 def vote_result(voters: frozenset[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Count a poll: ``votes`` may hold answers of nodes that do not count."""
+    """Tally an election or pre-vote. Votes from nodes outside ``voters`` are ignored."""
     needed = majority(len(voters))
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     if granted >= needed:

@@ -1,16 +1,17 @@
-"""The door to the core: inputs one by one, outputs as one ``Ready`` at a time.
+"""The public interface of the Raft core: inputs are method calls, and outputs are batched in a
+``Ready``.
 
-The driver's contract, kept in ``kvnode.replica`` and nowhere else::
+The driver in ``kvnode.replica`` follows this contract::
 
     while node.has_ready():
         ready = node.ready()
         queue ready.snapshot, ready.hard_state, ready.entries for the disk, in this order
-        send ready.messages                      # while the disk works
-        apply ready.committed; answer ready.reads; fail ready.failed_reads
-        when the disk is done with this Ready: send node.advance(ready)
+        send ready.messages                      # in parallel with the disk write
+        apply ready.committed; serve ready.reads; fail ready.failed_reads
+        when the disk has completed this Ready: send node.advance(ready)
 
-Several ``Ready`` may be with the disk at a time; ``advance`` is called for each, in order. If saving
-fails the node stops: a replica that forgot its vote is worse than a dead one (RC-8).
+Several ``Ready`` objects can be waiting for the disk; ``advance`` is called for each, in order. If a
+write fails, the node must stop, because a node that forgets its vote is worse than a dead one (RC-8).
 """
 
 from __future__ import annotations
@@ -53,38 +54,38 @@ from kvnode.raft.types import (
 
 
 class ReadState(NamedTuple):
-    """Reads that are linearizable once everything up to ``index`` is applied here (thesis §6.4)."""
+    """Reads that can be served linearizably once ``index`` is applied locally (thesis §6.4)."""
 
     index: Index  # type: ignore[assignment]  # a field, not tuple.index
     reads: list[object]
 
 
 class Ready:
-    """One turn's outstanding work."""
+    """A batch of work for the driver: state to persist, messages to send, entries to apply."""
 
     def __init__(
         self, core: Core, hard_state: HardState | None, committed: tuple[Entry, ...]
     ) -> None:
-        """Take what has gathered in the core."""
+        """Collect the core's pending output."""
         self.snapshot: SnapshotMeta | None = core.pending_snapshot
-        """Reset the log to start after it and load its state; it is durable already."""
+        """A snapshot, already durable, to load. The log on disk must be reset to start after it."""
         self.hard_state = hard_state
-        """To be saved, when it changed."""
+        """The term and vote to persist, or None if they are unchanged."""
         self.entries: tuple[Entry, ...] = ()
-        """To be saved; the first may replace entries that were saved before."""
+        """Entries to persist. They replace any persisted entries from the first one's index on."""
         self.messages: list[Message] = core.messages
-        """To be sent at once."""
+        """Messages to send immediately."""
         self.committed = committed
-        """To be applied, in order. They are durable here and on a majority."""
+        """Entries to apply, in order. They are durable locally and on a majority."""
         self.reads = [ReadState(index, reads) for index, reads in core.confirmed_reads]
         self.failed_reads: list[object] = core.failed_reads
-        """Leadership was lost: retry elsewhere (RC-32)."""
+        """Reads that failed because leadership was lost. They can be retried (RC-32)."""
         self.held: list[Message] = core.held_messages
-        """Leave through ``RawNode.advance``; not for the driver."""
+        """Internal: messages that ``RawNode.advance`` returns after the disk write."""
 
     @property
     def needs_disk(self) -> bool:
-        """Whether ``advance`` must wait for the disk; else it is not called at all."""
+        """Whether the driver must call ``advance`` after the disk write. If False, it must not call it."""
         return bool(self.snapshot or self.hard_state or self.entries or self.held)
 
 
@@ -103,20 +104,20 @@ class RawNode:
         random: Randomness,
         tracer: Tracer = lambda _event, _fields: None,
     ) -> None:
-        """Wake up with what the disk holds.
+        """Start from the state loaded from disk.
 
         Args:
             config: Settings.
             hard_state: Term and vote; ``HardState(0, None)`` on a new node.
-            base: Where the log begins.
-            membership: In force at ``base``.
+            base: The position after which the retained log starts.
+            membership: The membership in effect at ``base``.
             entries: The log after ``base``.
-            applied_index: What the store has applied, ``base.index … last_index``.
-            random: Seeded generator for election time-outs.
-            tracer: Hears changes of state.
+            applied_index: The store's applied index, between ``base.index`` and the last index.
+            random: Seeded generator for election timeouts.
+            tracer: Receives state changes.
 
         Raises:
-            InvariantBroken: The pieces do not fit together: something on the disk was lost.
+            InvariantBroken: The arguments are inconsistent, which means that data on disk was lost.
         """
         log = RaftLog(base, membership, entries)
         if not base.index <= applied_index <= log.last_index:
@@ -126,17 +127,17 @@ class RawNode:
             )
         if log.last.term > hard_state.term:
             raise InvariantBroken(f"the log ends at {log.last}, after term {hard_state.term}")
-        # What was applied had been committed (RC-6).
+        # Applied entries were committed (RC-6).
         log.commit_index = log.applied_index = applied_index
         self._core = Core(config, hard_state, log, random, tracer)
         self._handed_state = hard_state
         self._outstanding: deque[Ready] = deque()
 
-    # -- looking ------------------------------------------------------------------------------
+    # -- queries ------------------------------------------------------------------------------
 
     @property
     def id(self) -> NodeId:
-        """This node."""
+        """This node's id."""
         return self._core.id
 
     @property
@@ -146,7 +147,7 @@ class RawNode:
 
     @property
     def vote(self) -> NodeId | None:
-        """Whom this node voted for in the current term."""
+        """The candidate that this node voted for in the current term, if any."""
         return self._core.vote
 
     @property
@@ -156,12 +157,12 @@ class RawNode:
 
     @property
     def leader_id(self) -> NodeId | None:
-        """Who leads the current term, as far as known."""
+        """The leader of the current term, or None if it is unknown."""
         return self._core.leader_id
 
     @property
     def log(self) -> RaftLog:
-        """The log, to look at only."""
+        """The log. Callers must not modify it."""
         return self._core.log
 
     @property
@@ -171,7 +172,7 @@ class RawNode:
 
     @property
     def is_transferring(self) -> bool:
-        """Whether leadership is being handed over, so that proposals are refused."""
+        """Whether a leadership transfer is in progress, during which proposals are rejected."""
         return self._core.transfer_to is not None
 
     @property
@@ -182,12 +183,12 @@ class RawNode:
 
     @property
     def read_load(self) -> int:
-        """Number of reads that wait for a round."""
+        """Number of reads that are waiting for confirmation."""
         core = self._core
         return len(core.waiting_reads) + sum(len(reads) for _, _, reads in core.open_rounds)
 
     def match_index(self, node: NodeId) -> Index:
-        """Leader: how far a member is known to hold our log; 0 when unknown."""
+        """Leader: return the highest index known to be durable on a member, or 0 if it is unknown."""
         core = self._core
         if node == core.id:
             return core.log.stable_index
@@ -195,7 +196,10 @@ class RawNode:
         return progress.match_index if progress else Index(0)
 
     def lag(self, node: NodeId) -> int:
-        """Leader: how many entries a member lacks; of a read replica that keeps up, those under way."""
+        """Leader: return the number of entries that a member lacks.
+
+        For a read replica that keeps up, only the entries in flight count.
+        """
         core = self._core
         progress, last = core.progress.get(node), core.log.last_index
         if progress is not None and replication.keeps_pace(core, progress):
@@ -203,23 +207,25 @@ class RawNode:
         return last - self.match_index(node)
 
     def reachable(self) -> frozenset[NodeId]:
-        """Leader: members heard within an election time-out, itself included; else empty."""
+        """Return this node and the members heard from within an election timeout; empty on a non-leader."""
         return election.reachable(self._core) if self.role is Role.LEADER else frozenset()
 
     def is_reachable(self, node: NodeId) -> bool:
-        """Whether a node is among the ``reachable``."""
+        """Whether ``node`` is in ``reachable()``."""
         progress = self._core.progress.get(node)
         if progress is None:
             return self.role is Role.LEADER and node == self.id
         return election.was_heard(self._core, progress)
 
     def ticks_since_heard(self, node: NodeId) -> int:
-        """Leader: ticks since a member was last heard; 0 for itself and strangers."""
+        """Leader: return the ticks since a member was last heard from; 0 for this node and non-members."""
         progress = self._core.progress.get(node)
         return self._core.tick_count - progress.heard_tick if progress else 0
 
     def heard_since(self, tick: int) -> frozenset[NodeId]:
-        """Leader: members heard in a tick after ``tick`` (of ``ticks``), itself included; else empty."""
+        """Return this node and the members heard from after ``tick`` (see ``ticks``); empty on a
+        non-leader.
+        """
         core = self._core
         if core.role is not Role.LEADER:
             return frozenset()
@@ -228,18 +234,18 @@ class RawNode:
 
     @property
     def ticks(self) -> int:
-        """Ticks since the start."""
+        """Ticks since startup."""
         return self._core.tick_count
 
     def progress_state(self, node: NodeId) -> str:
-        """Leader: how entries are sent to a member: probe, replicate, snapshot; else empty."""
+        """Leader: return a member's replication state: probe, replicate or snapshot. Empty if unknown."""
         progress = self._core.progress.get(node)
         return progress.state.value if progress else ""
 
     # -- inputs -------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One unit of time has passed."""
+        """Advance the logical clock by one tick."""
         core = self._core
         core.tick_count += 1
         if core.role is not Role.LEADER:
@@ -254,20 +260,21 @@ class RawNode:
             replication.tell_read_replicas(core)
 
     def campaign(self) -> None:
-        """Start an election now instead of waiting for the time-out."""
+        """Start an election now instead of waiting for the election timeout."""
         core = self._core
         if self.role is Role.FOLLOWER and core.may_campaign and not core.has_promised:
             election.campaign(core)
 
     def propose(self, commands: Sequence[bytes]) -> LogId:
-        """Append commands, in order.
+        """Append commands to the log, in order.
 
         Returns:
-            The last one's position; the first is ``len(commands) - 1`` before it, in the same term.
+            The position of the last command. The others directly precede it, in the same term.
 
         Raises:
-            NotLeader: Nothing was appended. Also while leadership is being handed over.
-            Overloaded: Nothing was appended: too many bytes wait for a quorum (RC-67).
+            NotLeader: This node is not the leader, or is transferring leadership. Nothing was appended.
+            Overloaded: The uncommitted entries have reached their size limit (RC-67). Nothing was
+                appended.
         """
         self._check_proposal()
         return self._core.append([(EntryKind.COMMAND, command) for command in commands])
@@ -279,13 +286,13 @@ class RawNode:
         if core.transfer_to is not None:
             raise NotLeader(None)
         if core.uncommitted_bytes >= core.config.uncommitted_bytes_max:
-            raise Overloaded("too many bytes wait for a quorum")
+            raise Overloaded("too many uncommitted writes are waiting for a quorum")
 
     def fill(self, count: int) -> LogId:
-        """Append entries that do nothing, so that the next command comes at a certain index.
+        """Append ``count`` no-ops, so that the next command gets a chosen index.
 
         Raises:
-            NotLeader, Overloaded: As ``propose``.
+            NotLeader, Overloaded: As for ``propose``.
         """
         self._check_proposal()
         return self._core.append([(EntryKind.NOOP, b"")] * count)
@@ -293,26 +300,29 @@ class RawNode:
     def propose_membership(self, new: Membership) -> LogId:
         """Append a new membership; see ``confchange.propose``."""
         position = confchange.propose(self._core, new)
-        # It is in effect at once; the voter that an open round waits for may be gone with it.
+        # The change takes effect immediately, and may remove the voter that an open round is waiting
+        # for.
         read_index.confirm_rounds(self._core)
         return position
 
     def read_index(self, read: object) -> None:
-        """Leader: confirm leadership for a read; it comes back in ``Ready.reads`` or ``failed_reads``.
+        """Leader: start a ReadIndex request. ``read`` is returned in ``Ready.reads`` or
+        ``Ready.failed_reads``.
 
         Raises:
-            NotLeader: This node does not lead.
+            NotLeader: This node is not the leader.
         """
         if self.role is not Role.LEADER:
             raise NotLeader(self.leader_id)
         self._core.waiting_reads.append(read)
 
     def ask_for_lease(self, now_us: int, promise_ms: int) -> None:
-        """Leader: ask for a lease with each heartbeat, see ``lease``; called after each ``tick``.
+        """Leader: request a lease once per heartbeat interval; see ``lease``. Call this after each
+        ``tick``.
 
         Args:
-            now_us: A monotonic clock, read before this call; not 0.
-            promise_ms: How long the others are to help nobody else.
+            now_us: Monotonic time, read before this call. Must not be 0.
+            promise_ms: How long the voters are asked not to vote or campaign.
         """
         core = self._core
         if core.role is Role.LEADER and core.tick_count % core.config.heartbeat_ticks == 0:
@@ -320,45 +330,50 @@ class RawNode:
 
     @property
     def leased_since_us(self) -> int:
-        """Leader: since when it has a lease, by the clock of ``ask_for_lease``; 0: it has none."""
+        """Start of the current lease on the clock passed to ``ask_for_lease``, or 0 if there is no
+        lease.
+        """
         return lease.since(self._core)
 
     @property
     def promise_wanted_ms(self) -> int:
-        """The longest promise that a leader has asked this node for."""
+        """The longest lease promise that a leader has requested from this node."""
         return self._core.promise_wanted_ms
 
     def allow_promises(self, promise_ms: int) -> None:
-        """The disk knows that this node may promise so much (``RaftConfig.promise_ms``)."""
+        """Allow promises of up to ``promise_ms``, once that value is on disk
+        (``RaftConfig.promise_ms``).
+        """
         self._core.promise_ms = promise_ms
 
     def transfer_leadership(self, target: NodeId) -> None:
-        """Leader: hand over to another voter. Ends in a new leader or after an election time-out.
+        """Leader: start a leadership transfer to another voter. It is aborted after an election
+        timeout.
 
         Raises:
-            NotLeader: This node does not lead.
+            NotLeader: This node is not the leader.
         """
         if self.role is not Role.LEADER:
             raise NotLeader(self.leader_id)
         election.start_transfer(self._core, target)
 
     def spread_commit(self) -> None:
-        """Leader: tell followers the commit index if no other message has."""
+        """Leader: send the commit index to the followers that have not received it yet."""
         if self.role is Role.LEADER:
             replication.spread_commit(self._core)
 
     def hurry(self, node: NodeId) -> None:
-        """Leader: a read replica waits for what is committed by now; it gets that with the next ``Ready``."""
+        """Leader: send a waiting read replica its committed entries with the next ``Ready``."""
         progress = self._core.progress.get(node)
         if progress is not None:
             progress.hurry()
 
     def report_unreachable(self, node: NodeId) -> None:
-        """The connection to a member broke; messages on it may be lost.
+        """Report that the connection to a member broke, so messages may have been lost.
 
-        When it was the leader's, its process has probably ended: stop vouching for it to others, and
-        let the time-out run out sooner. If it lives, its next heartbeat takes that back, and the poll
-        before an election protects it meanwhile (thesis §9.6).
+        If the member is the leader, its process has probably exited. This node then stops ignoring vote
+        requests and shortens its election timer. If the leader is alive, its next heartbeat reverts
+        this, and pre-vote protects it in the meantime (thesis §9.6).
         """
         replication.report_unreachable(self._core, node)
         if node in self._core.read_quorum and self.role is Role.LEADER:
@@ -366,14 +381,15 @@ class RawNode:
         election.suspect_leader(self._core, node)
 
     def report_snapshot(self, node: NodeId, reached: Index | None) -> None:
-        """A snapshot stream to a member ended, see ``replication.report_snapshot``."""
+        """Report the end of a snapshot stream to a member; see ``replication.report_snapshot``."""
         replication.report_snapshot(self._core, node, reached)
 
     def compact(self, index: Index) -> tuple[LogId, Membership]:
-        """Forget log entries up to ``index`` (<= applied, and synced by the store: RC-10).
+        """Discard the log entries up to ``index``, which the store must have applied and flushed
+        (RC-10).
 
         Returns:
-            The new base and the membership in force there, for the disk.
+            The new base and the membership in effect there, for the driver to persist.
         """
         base = self._core.log.compact(index)
         return base, self._core.log.membership_at(base.index)
@@ -381,19 +397,19 @@ class RawNode:
     # -- messages -----------------------------------------------------------------------------
 
     def step(self, message: Message) -> None:
-        """Take in one message. Any order, doubled, late by minutes: all is fine (RC-27)."""
+        """Process one message. Messages may be reordered, duplicated or delayed by minutes (RC-27)."""
         core = self._core
         if message.to != core.id:
             return
         if message.term > core.term and not self._adopt_term(message):
             return
         if message.term < core.term and not isinstance(message, PreVote):
-            self._answer_old_term(message)
+            self._respond_to_old_term(message)
             return
         self._handle(message)
 
     def _adopt_term(self, message: Message) -> bool:
-        """A higher term makes the node a follower of it first (RC-13). False: ignore the message."""
+        """Become a follower of a message's higher term (RC-13). Return False to ignore the message."""
         core = self._core
         match message:
             case PreVote():
@@ -401,7 +417,7 @@ class RawNode:
             case PreVoteReply() if message.granted:
                 return True
             case Vote() if not message.transfer and election.has_heard_leader(core):
-                # A leader is alive: do not let a node that lost touch disturb it (thesis §4.2.3).
+                # The leader is alive, so a node that lost contact must not disrupt it (thesis §4.2.3).
                 return False
             case _:
                 from_leader = isinstance(
@@ -410,8 +426,8 @@ class RawNode:
                 core.become_follower(message.term, message.sender if from_leader else None)
                 return True
 
-    def _answer_old_term(self, message: Message) -> None:
-        """Let a leader of an older term learn ours, so that nobody stays stranded (RC-18)."""
+    def _respond_to_old_term(self, message: Message) -> None:
+        """Send the current term to a leader of an older term, so that this node is not stranded (RC-18)."""
         core = self._core
         if isinstance(message, AppendEntries | Heartbeat):
             core.send(HeartbeatReply(core.id, message.sender, core.term, 0))
@@ -453,7 +469,7 @@ class RawNode:
                 assert_never(message)
 
     def _hear_leader(self, leader: NodeId) -> None:
-        """A valid message of this term's leader."""
+        """Follow the sender of a valid leader message and reset the election timer."""
         core = self._core
         if core.role is Role.LEADER:
             raise InvariantBroken(f"{leader} and {core.id} both lead term {core.term}")
@@ -472,12 +488,12 @@ class RawNode:
 
     @property
     def has_committed(self) -> bool:
-        """Whether there are entries to apply: committed, durable here, and not handed out yet."""
+        """Whether there are committed, locally durable entries that no ``Ready`` has returned yet."""
         log = self._core.log
         return min(log.commit_index, log.stable_index) > log.applied_index
 
     def has_ready(self, *, apply: bool = True) -> bool:
-        """Whether ``ready`` would hand out anything; ``apply`` as there."""
+        """Whether ``ready`` would return any work for the same ``apply`` argument."""
         core = self._core
         log = core.log
         return bool(
@@ -494,10 +510,10 @@ class RawNode:
         )
 
     def ready(self, *, apply: bool = True) -> Ready:
-        """Hand out the outstanding work.
+        """Take the pending work.
 
         Args:
-            apply: False while the store cannot take entries (a snapshot is being loaded).
+            apply: False while the store cannot apply entries, because it is loading a snapshot.
         """
         core = self._core
         if core.role is Role.LEADER:
@@ -518,10 +534,10 @@ class RawNode:
         return ready
 
     def advance(self, ready: Ready) -> list[Message]:
-        """The disk has done everything that ``ready`` asked, and all before it.
+        """Report that the disk has completed ``ready`` and every earlier one.
 
         Returns:
-            Messages that may leave now.
+            The messages that can be sent now.
         """
         core = self._core
         assert self._outstanding, "advance without a Ready"
@@ -533,10 +549,10 @@ class RawNode:
             election.own_vote_durable(core)
         if core.role is Role.LEADER and replication.advance_commit(core):
             self._after_progress()
-        return [message for message in ready.held if self._still_meant(message)]
+        return [message for message in ready.held if self._is_current(message)]
 
-    def _still_meant(self, message: Message) -> bool:
-        """Votes and acknowledgements of a term that has passed help nobody: leave them out."""
+    def _is_current(self, message: Message) -> bool:
+        """Whether to send a held message. Vote messages and acknowledgements of a past term are dropped."""
         if isinstance(message, VoteReply | Vote | AppendEntriesReply):
             return message.term == self.term
         return True
@@ -544,7 +560,7 @@ class RawNode:
     # -- for invariants and status --------------------------------------------------------------
 
     def describe(self) -> dict[str, Any]:
-        """Plain values for logs and checkers."""
+        """Return the node's state as plain values, for logs and invariant checks."""
         log = self.log
         return {
             "node": self.id,

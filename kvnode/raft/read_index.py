@@ -1,13 +1,14 @@
-"""ReadIndex: linearizable reads without the log (thesis §6.4, RC-30 to RC-32).
+"""ReadIndex: linearizable reads without writing to the log (thesis §6.4, RC-30 to RC-32).
 
-A read waits for a heartbeat round that began after the read arrived. Rounds are numbered by the
-leader and rise within its term; a reply confirms every round up to its number. All reads that wait
-at a round's start share it, and at most one round is open, so that load makes rounds larger and not
-more numerous.
+A read waits for a heartbeat round that started after the read arrived. The leader numbers the rounds
+within its term, and a response confirms every round up to its number. All reads that are pending when a
+round starts share that round. At most one round is open, so load makes rounds larger rather than more
+frequent.
 
-A round asks only as many voters as a majority needs: those that confirmed the last one, which are the
-quickest to answer. Each ordinary heartbeat goes to everybody and carries the open round's number, so that
-somebody else confirms it if they are silent; and the next round asks everybody, to see who is quickest now.
+A round goes only to the quorum that confirmed the previous one, because those voters respond fastest.
+Each regular heartbeat goes to all voters and carries the open round's number, so other voters can
+confirm the round if that quorum is silent. The round after a regular heartbeat goes to all voters, to
+find the fastest ones again.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from kvnode.raft.types import Role
 
 
 def start_round(core: Core) -> None:
-    """Leader: begin a round for the waiting reads, once the term's no-op is committed (RC-22)."""
+    """Leader: start a round for the pending reads, once the term's no-op is committed (RC-22)."""
     if (
         core.role is not Role.LEADER
         or not core.waiting_reads
@@ -51,6 +52,6 @@ def confirm_rounds(core: Core) -> None:
 
 
 def ask_everybody(core: Core) -> None:
-    """Whoever was asked may be silent: repeat the open round, and let the next one find out who is quick."""
+    """Send a regular heartbeat, which repeats the open round, and forget the fastest quorum."""
     core.read_quorum = frozenset()
     replication.send_heartbeats(core)

@@ -1,4 +1,4 @@
-"""Replication: sending entries, the commit rule, heartbeats, snapshots (Raft §5.3, §5.4, §7)."""
+"""Log replication: sending entries, the commit rule, heartbeats and snapshots (Raft §5.3, §5.4, §7)."""
 
 from __future__ import annotations
 
@@ -19,14 +19,15 @@ from kvnode.raft.types import Index, LogId, NodeId, Role, SnapshotMeta, Term
 
 
 def send_appends(core: Core) -> None:
-    """Give every follower what it lacks, as far as its window allows.
+    """Send each follower the entries that it lacks, as far as flow control allows.
 
-    Called once per ``Ready``, so that all proposals of a turn travel in one message per follower.
+    This runs once per ``Ready``, so all proposals of one event-loop iteration share one message per
+    follower.
     """
     tick = core.tick_count
     for node, progress in core.progress.items():
         if tick < progress.next_tick:
-            continue  # known at once: most of hundreds of read replicas wait
+            continue  # cheap check first: most of hundreds of read replicas are not due
         last = _last_for(core, progress)
         while progress.next_index <= last and _send_append(core, node, progress):
             pass
@@ -51,31 +52,31 @@ def _is_paused(core: Core, progress: Progress) -> bool:
 
 
 def keeps_pace(core: Core, progress: Progress) -> bool:
-    """Whether a read replica lacks entries only because it has to wait for its tick."""
+    """Whether a follower is a read replica that lags only because it is waiting for its tick."""
     is_known = progress.state is ProgressState.REPLICATE
     return progress.pace > 0 and is_known and not _is_paused(core, progress)
 
 
 def _last_for(core: Core, progress: Progress) -> Index:
-    """The last entry that a member may be sent now: 0 for a read replica that has to wait for its tick."""
+    """Return the last index that a member may receive now; 0 for a read replica that is not due."""
     if not progress.pace:
         return core.log.last_index
     return core.log.commit_index if core.tick_count >= progress.next_tick else Index(0)
 
 
 def _send_append(core: Core, node: NodeId, progress: Progress) -> bool:
-    """Send one AppendEntries, maybe empty. False: nothing more for now."""
+    """Send one AppendEntries, which may be empty, if flow control allows. Return whether it had entries."""
     config = core.config
     if _is_paused(core, progress):
         return False
     prev_index = Index(progress.next_index - 1)
     prev_term = core.log.term_at(prev_index)
     if prev_term is None:
-        _ask_about_base(core, node, progress)
+        _probe_at_base(core, node, progress)
         return False
     entries_max = config.append_entries_max >> progress.losses
     if not entries_max and core.log.applied_index > progress.match_index:
-        # Not even one entry gets there, again and again: a snapshot brings the follower past it.
+        # Even single entries are lost repeatedly, so skip them with a snapshot.
         _send_snapshot(core, node, progress, core.log.applied_index)
         return False
     last_index = core.log.commit_index if progress.pace else core.log.last_index
@@ -95,11 +96,12 @@ def _send_append(core: Core, node: NodeId, progress: Progress) -> bool:
     return bool(entries)
 
 
-def _ask_about_base(core: Core, node: NodeId, progress: Progress) -> None:
-    """What it may lack is compacted away: ask whether it holds the log's base, where the log begins.
+def _probe_at_base(core: Core, node: NodeId, progress: Progress) -> None:
+    """Probe at the log's base, because the entries that the follower seems to need are compacted.
 
-    Only its refusal leads to a snapshot. A follower whose answers were lost may hold more than it could
-    say; it would refuse a snapshot that brings it nothing, and that refusal says nothing either.
+    Only a rejection of this probe triggers a snapshot. If the follower's responses were lost, it may
+    have more entries than the leader knows. It would then decline the snapshot as unnecessary, and the
+    leader would still not learn its position.
     """
     base = core.log.base
     progress.become_probe()
@@ -110,9 +112,9 @@ def _ask_about_base(core: Core, node: NodeId, progress: Progress) -> None:
 
 
 def _send_snapshot(core: Core, node: NodeId, progress: Progress, index: Index) -> None:
-    """Entries do not bring it on: ask the driver to stream a snapshot of ``index`` or later (thesis §5.1)."""
+    """Ask the driver to stream a snapshot at ``index`` or later to a follower (thesis §5.1)."""
     term = core.log.term_at(index)
-    assert term is not None, "from the log's base up to what is applied"
+    assert term is not None, "the index must be between the base and the applied index"
     progress.become_snapshot(index)
     meta = SnapshotMeta(LogId(index, term), core.log.membership_at(index))
     core.trace("snapshot_needed", {"term": core.term, "index": index, "to": node})
@@ -120,7 +122,7 @@ def _send_snapshot(core: Core, node: NodeId, progress: Progress, index: Index) -
 
 
 def report_snapshot(core: Core, node: NodeId, reached: Index | None) -> None:
-    """A stream ended: the follower holds everything up to ``reached``, or it failed (None)."""
+    """Handle the end of a snapshot stream. ``reached`` is the snapshot's index, or None if it failed."""
     progress = core.progress.get(node)
     if core.role is not Role.LEADER or progress is None:
         return
@@ -129,15 +131,16 @@ def report_snapshot(core: Core, node: NodeId, reached: Index | None) -> None:
     progress.snapshot_index = reached if reached is not None else Index(0)
     progress.become_probe()
     progress.losses = 0 if reached is not None else max(0, progress.losses - 1)
-    # After a failure wait for a sign of life: a follower that refuses snapshots is not hammered.
+    # After a failure, wait for a heartbeat response so that the follower is not flooded with snapshots.
     if reached is None:
         progress.await_answer(core.tick_count)
 
 
 def report_unreachable(core: Core, node: NodeId) -> None:
-    """The connection broke, and messages on it are lost: find the position again.
+    """Probe a follower again after its connection broke and messages were lost.
 
-    Perhaps the follower broke it because of them: less is sent next, see ``Progress.losses``.
+    The follower may have closed the connection because of those messages, so the next ones are smaller;
+    see ``Progress.losses``.
     """
     progress = core.progress.get(node)
     if progress is None:
@@ -148,9 +151,9 @@ def report_unreachable(core: Core, node: NodeId) -> None:
 
 
 def send_heartbeats(core: Core, only: frozenset[NodeId] | None = None) -> None:
-    """Tell everybody (or ``only`` these) that this leader lives, and the newest read round (Raft §5.2).
+    """Send a heartbeat with the newest read round to all followers, or to ``only`` (Raft §5.2).
 
-    Everybody but the read replicas, which ``tell_read_replicas`` tells.
+    By default read replicas are skipped, because ``tell_read_replicas`` handles them.
     """
     for node, progress in core.progress.items():
         if not progress.pace if only is None else node in only:
@@ -158,32 +161,32 @@ def send_heartbeats(core: Core, only: frozenset[NodeId] | None = None) -> None:
 
 
 def tell_read_replicas(core: Core) -> None:
-    """At each tick: those whose tick it is hear that this leader lives, by entries if there are new ones."""
+    """Send entries or a heartbeat to each read replica that is due in this tick."""
     for node, progress in core.progress.items():
         if not progress.is_own_tick(core.tick_count):
             continue
-        answers = core.tick_count - progress.heard_tick <= progress.pace
-        if not (answers and _has_append(core, progress)):
+        is_responsive = core.tick_count - progress.heard_tick <= progress.pace
+        if not (is_responsive and _has_append(core, progress)):
             _send_heartbeat(core, node, progress)
             _probe_stalled(core, node, progress)
 
 
 def spread_commit(core: Core) -> None:
-    """Tell followers a commit index that no AppendEntries has told them yet."""
+    """Send a heartbeat to each follower that has not received the current commit index."""
     for node, progress in core.progress.items():
         if progress.commit_sent < min(core.log.commit_index, progress.match_index):
             _send_heartbeat(core, node, progress)
 
 
 def _send_heartbeat(core: Core, node: NodeId, progress: Progress) -> None:
-    # Never more than what the follower is known to hold: its log may differ beyond (RC-25).
+    # The follower's log may differ beyond its match index, so it must not commit further (RC-25).
     commit = min(core.log.commit_index, progress.match_index)
     progress.commit_sent = max(progress.commit_sent, commit)
     core.send(Heartbeat(core.id, node, core.term, commit, core.read_round))
 
 
 def handle_append_reply(core: Core, message: AppendEntriesReply) -> None:
-    """Learn how far a follower is."""
+    """Update a follower's progress, and then commit, probe further back or send a snapshot."""
     progress = core.progress.get(message.sender)
     if progress is None:
         return
@@ -201,7 +204,7 @@ def handle_append_reply(core: Core, message: AppendEntriesReply) -> None:
             _send_append(core, message.sender, progress)
         return
     if message.match_index > core.log.last_index:
-        return  # From a peer that confuses terms; never believe more than we hold.
+        return  # The peer is confusing terms: it cannot match more entries than the leader has.
     advanced = progress.acknowledged(message.match_index)
     if progress.state is ProgressState.PROBE or (
         progress.state is ProgressState.SNAPSHOT
@@ -213,7 +216,7 @@ def handle_append_reply(core: Core, message: AppendEntriesReply) -> None:
 
 
 def handle_heartbeat_reply(core: Core, message: HeartbeatReply) -> None:
-    """A sign of life; a follower that is behind although nothing is under way is probed again."""
+    """Record a heartbeat response, and probe a follower that lags although nothing is in flight."""
     progress = core.progress.get(message.sender)
     if progress is None:
         return
@@ -225,10 +228,10 @@ def handle_heartbeat_reply(core: Core, message: HeartbeatReply) -> None:
 
 
 def probe_stalled(core: Core) -> None:
-    """At each heartbeat interval: entries under way to a follower may have been lost on the way.
+    """Detect lost entries, once per heartbeat interval.
 
-    An empty AppendEntries after the last one sent is refused by a follower that misses any of them,
-    and starts the search again.
+    Each follower with entries in flight gets an empty AppendEntries that follows the last entry sent. A
+    follower that missed any entry rejects it, which restarts probing.
     """
     for node, progress in core.progress.items():
         if not progress.pace:
@@ -239,20 +242,23 @@ def _probe_stalled(core: Core, node: NodeId, progress: Progress) -> None:
     if progress.state is ProgressState.REPLICATE and progress.inflight:
         prev_index = Index(progress.next_index - 1)
         term = core.log.term_at(prev_index)
-        # What is under way may be compacted here meanwhile: then ask about the log's base, whose
-        # refusal leads to a snapshot.
+        # The entries in flight may have been compacted since. In that case probe at the base, where a
+        # rejection triggers a snapshot.
         prev = core.log.base if term is None else LogId(prev_index, term)
         commit = core.log.commit_index
         core.send(AppendEntries(core.id, node, core.term, prev, (), commit))
 
 
 def advance_commit(core: Core) -> bool:
-    """Commit what a majority holds durably, if it is of this term (Raft §5.4.2, fig. 8, RC-21)."""
+    """Commit the highest index that is durable on a majority, if its entry belongs to the current term.
+
+    Returns whether the commit index advanced. See Raft §5.4.2, fig. 8, and RC-21.
+    """
     voters = core.membership.voters
     if not voters:
         return False
     match_index = {node: core.progress[node].match_index for node in voters if node != core.id}
-    # The leader counts itself only up to what its own disk holds (RC-4).
+    # The leader counts itself only up to its last synced entry (RC-4).
     match_index[core.id] = core.log.stable_index
     index = majority_index(voters, match_index)
     if index <= core.log.commit_index or core.log.term_at(index) != core.term:
@@ -269,7 +275,7 @@ def advance_commit(core: Core) -> bool:
 
 
 def handle_append(core: Core, message: AppendEntries) -> None:
-    """Append what the leader of this term sent, and say how far the logs are known to match."""
+    """Append the leader's entries and respond with how far the logs are known to match."""
     commit = core.log.commit_index
     if message.prev.index < commit:
         # Committed entries are in every leader's log, so everything up to the commit index matches.
@@ -291,7 +297,7 @@ def handle_append(core: Core, message: AppendEntries) -> None:
             )
         )
         return
-    # Only what this message proved to match may be committed by it (RC-25).
+    # Commit no further than this message has proven the logs to match (RC-25).
     core.log.commit_to(min(message.commit_index, matched))
     _accept(core, message, matched)
 
@@ -312,19 +318,19 @@ def _accept(core: Core, message: AppendEntries | InstallSnapshot, matched: Index
 
 
 def handle_heartbeat(core: Core, message: Heartbeat) -> None:
-    """Learn the commit index, confirm the leader's term and its read round."""
+    """Update the commit index, and confirm the leader's term and read round."""
     core.log.commit_to(message.commit_index)
     core.send(HeartbeatReply(core.id, message.sender, core.term, message.read_round))
 
 
 def handle_install_snapshot(core: Core, message: InstallSnapshot) -> None:
-    """A snapshot has arrived whole and is durable: use it, unless it brings nothing (RC-37)."""
+    """Install a fully received, durable snapshot, unless the log already covers it (RC-37)."""
     meta = message.meta
     if meta.last.index <= core.log.commit_index:
         _accept(core, message, core.log.commit_index)
         return
     if core.log.matches(meta.last):
-        # The log holds the position already: everything up to there is committed, nothing is lost.
+        # The log contains the snapshot's last entry, so commit up to it and keep later entries.
         core.log.commit_to(meta.last.index)
         _accept(core, message, meta.last.index)
         return
@@ -335,7 +341,7 @@ def handle_install_snapshot(core: Core, message: InstallSnapshot) -> None:
 
 
 def _accept_restored(core: Core, message: InstallSnapshot) -> None:
-    """Reply only when the disk has taken the reset: always held back."""
+    """Acknowledge an installed snapshot. The response is held until the log reset is on disk."""
     core.held_messages.append(
         AppendEntriesReply(
             core.id,

@@ -1,8 +1,8 @@
-"""The vocabulary of the core: identities, positions, entries, membership.
+"""Value types of the Raft core: node ids, log positions, entries and memberships.
 
-Everything here is a value: immutable, comparable, without I/O. ``Entry`` and ``LogId`` are named
-tuples and not dataclasses because they are made for every record on the hot path and travel as plain
-arrays on the wire and on disk.
+All of them are immutable and comparable. ``Entry`` and ``LogId`` are named tuples rather than
+dataclasses, because one is created per record on the hot path and they are encoded as plain arrays on
+the wire and on disk.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from enum import Enum, IntEnum
 from typing import NamedTuple, NewType
 
 NodeId = NewType("NodeId", str)
-"""Identity of a node: its incarnation id, made once per data directory. Never an address or reused."""
+"""A node's identity. It is generated once per data directory (an *incarnation*) and never reused."""
 
 Term = NewType("Term", int)
-"""Election number, from 0 (Raft §5.1)."""
+"""A Raft term, starting at 0 (Raft §5.1)."""
 
 Index = NewType("Index", int)
 """Position in the log; the first entry is 1, and 0 means "before the log" (Raft §5.3)."""
 
 
 class LogId(NamedTuple):
-    """A position and the term of the entry there. Printed ``42@7``."""
+    """The index and term of a log entry, printed as ``42@7``."""
 
     index: Index  # type: ignore[assignment]  # a field, not tuple.index
     term: Term
@@ -36,7 +36,7 @@ ZERO = LogId(Index(0), Term(0))
 
 
 class Role(Enum):
-    """What a node does in its current term (Raft §5.1, thesis §9.6)."""
+    """A node's role in its current term (Raft §5.1, thesis §9.6)."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre_candidate"
@@ -45,12 +45,12 @@ class Role(Enum):
 
 
 class EntryKind(IntEnum):
-    """What an entry's data means. The numbers are written to disk: never reuse one."""
+    """The type of an entry's data. The numbers are written to disk, so never reuse one."""
 
     NOOP = 0
-    """Appended by each new leader, empty (RC-22), and to fill the log up to a certain index."""
+    """An empty entry, appended by each new leader (RC-22) or to pad the log up to a chosen index."""
     COMMAND = 1
-    """Opaque to the core; the store's business."""
+    """A command for the store, opaque to the core."""
     MEMBERSHIP = 2
     """``Membership.encode()``; takes effect when appended (thesis §4.1)."""
 
@@ -65,15 +65,16 @@ class Entry(NamedTuple):
 
     @property
     def id(self) -> LogId:
-        """The entry's position and term."""
+        """The entry's index and term."""
         return LogId(self.index, self.term)
 
 
 class HardState(NamedTuple):
-    """What must be durable before any message that depends on it leaves (Raft fig. 2, RC-1, RC-2).
+    """The state that must be durable before a message that depends on it is sent (Raft fig. 2, RC-1,
+    RC-2).
 
-    The commit index is not part of it: it is volatile here (RC-6) and is learned again from the
-    leader, or recovered from the store's applied index.
+    The commit index is not included (RC-6). After a restart it starts at the store's applied index and
+    is then learned from the leader.
     """
 
     term: Term
@@ -81,23 +82,27 @@ class HardState(NamedTuple):
 
 
 class Member(NamedTuple):
-    """A node in the membership, as people know it."""
+    """The id, name and address of a cluster member."""
 
     node_id: NodeId
     name: str
-    """The stable name, e.g. the pod's. A name can come back with another node id."""
+    """The stable name, such as the pod name. A name can rejoin with a new node id."""
     address: str
-    """``host:port`` of the peer port when it joined. A hint for dialling, never an identity."""
+    """``host:port`` of the peer port when the node joined. It is a hint for dialing, not an identity."""
 
 
 class Membership(NamedTuple):
-    """Who takes part (the thesis calls it "configuration", §4.1).
+    """The members of the cluster. The thesis calls this the configuration (§4.1).
 
-    ``voters`` and ``learners`` are disjoint; ``members`` has one record for each of both, ordered by
-    node id. ``removed`` lists incarnations that were removed and may never come back (RC-47), oldest
-    first, at most ``REMOVED_MAX``. ``read_replicas`` are those learners that never become voters.
-    ``kept_out`` are names that are not let in again for so many seconds, counted by each node from when it
-    learns of it; the leader takes a name off when its time is over.
+    Attributes:
+        voters: Members that count towards a quorum.
+        learners: Members that receive the log but do not vote. Disjoint from ``voters``.
+        members: One record per voter and learner, ordered by node id.
+        removed: Removed node ids, which may never rejoin (RC-47). Oldest first, at most
+            ``REMOVED_MAX``.
+        read_replicas: The learners that are never promoted.
+        kept_out: Names that may not rejoin for a number of seconds. Each node counts from when it
+            learns of the ban, and the leader removes a ban once it has expired.
     """
 
     voters: frozenset[NodeId] = frozenset()
@@ -115,17 +120,17 @@ class Membership(NamedTuple):
         return None
 
     def by_name(self, name: str) -> Member | None:
-        """Return a member with this name; a voter before a learner when a replacement is under way."""
+        """Return the member with this name. While a node is being replaced, the voter is preferred."""
         found = [m for m in self.members if m.name == name]
         found.sort(key=lambda m: (m.node_id not in self.voters, m.node_id))
         return found[0] if found else None
 
     def nodes(self) -> list[NodeId]:
-        """All members, voters and learners, in one fixed order."""
+        """Return the ids of all voters and learners, sorted."""
         return sorted(self.voters | self.learners)
 
     def with_learner(self, member: Member, *, read_replica: bool = False) -> Membership:
-        """The membership after ``member`` joined as a learner; a read replica stays one."""
+        """Return a copy with ``member`` added as a learner, and optionally marked as a read replica."""
         members = tuple(sorted((*(m for m in self.members if m.node_id != member.node_id), member)))
         lasting = self.read_replicas | ({member.node_id} if read_replica else frozenset())
         return self._replace(
@@ -133,7 +138,7 @@ class Membership(NamedTuple):
         )
 
     def with_voter(self, node_id: NodeId) -> Membership:
-        """The membership after a learner was promoted."""
+        """Return a copy with a learner promoted to voter."""
         return self._replace(
             voters=self.voters | {node_id},
             learners=self.learners - {node_id},
@@ -141,7 +146,7 @@ class Membership(NamedTuple):
         )
 
     def without(self, node_id: NodeId) -> Membership:
-        """The membership after a node was removed; its id goes onto the ``removed`` list."""
+        """Return a copy with a node removed and its id added to ``removed``."""
         return Membership(
             voters=self.voters - {node_id},
             learners=self.learners - {node_id},
@@ -152,20 +157,20 @@ class Membership(NamedTuple):
         )
 
     def keeping_out(self, name: str, seconds: int) -> Membership:
-        """The membership with a name that stays out for so long; 0: that may come in."""
+        """Return a copy in which ``name`` may not rejoin for ``seconds``. 0 lifts the ban."""
         others = tuple(kept for kept in self.kept_out if kept[0] != name)
         mine = ((name, seconds),) if seconds else ()
         return self._replace(kept_out=tuple(sorted((*others, *mine)))[:KEPT_OUT_MAX])
 
     def encode(self) -> bytes:
-        """One spelling per value, so that equal memberships are equal bytes."""
+        """Return the canonical JSON encoding, so that equal memberships yield equal bytes."""
         value: dict[str, object] = {
             "voters": sorted(self.voters),
             "learners": sorted(self.learners),
             "members": [list(m) for m in self.members],
             "removed": list(self.removed),
         }
-        if self.read_replicas:  # absent in what older builds wrote, and without any
+        if self.read_replicas:  # omitted when empty, as in older versions
             value["read_replicas"] = sorted(self.read_replicas)
         if self.kept_out:
             value["kept_out"] = [list(kept) for kept in self.kept_out]
@@ -173,11 +178,10 @@ class Membership(NamedTuple):
 
     @staticmethod
     def decode(data: bytes) -> Membership:
-        """Inverse of ``encode``.
+        """Decode the output of ``encode``.
 
         Raises:
-            ValueError: The bytes are no membership. (``KeyError``, ``TypeError`` and the
-                ``RecursionError`` of a deep nesting are mapped.)
+            ValueError: The data is malformed or nested too deeply.
         """
         try:
             value = json.loads(data)
@@ -196,14 +200,14 @@ class Membership(NamedTuple):
 
 
 KEPT_OUT_MAX = 100
-"""Bound on the list of names that are kept out."""
+"""Maximum length of ``Membership.kept_out``."""
 
 REMOVED_MAX = 1000
-"""Bound on the list of removed incarnations."""
+"""Maximum length of ``Membership.removed``."""
 
 
 class SnapshotMeta(NamedTuple):
-    """What a snapshot replaces: the log up to ``last``, with the membership in force there (RC-36)."""
+    """A snapshot's last included entry and the membership in effect there (RC-36)."""
 
     last: LogId
     membership: Membership

@@ -1,30 +1,34 @@
-"""TLS: certificates are read, checked, used on both ports, and replaced while the node runs.
+"""TLS for the peer port and the HTTP port, with certificate reloading at run time.
 
-One certificate with its key and one CA serve everything: the peer port (mutual TLS, both sides verify the
-other against the CA), the HTTP port, and the connections that this node opens to peers. ``rules`` holds what
-every ``ssl.SSLContext`` of kvnode has in common, also those for other servers; ``contexts`` turns the files
-into contexts after a trial handshake of the node with itself; ``watched`` makes new ones when the files
-change; ``listener`` accepts connections and ``transport`` encrypts them, ``plain`` accepts those of a port
-without TLS; ``names`` compares names; ``authority`` makes CAs and certificates for ``kvnode tls`` and
-``kvnode dev --tls``.
+One certificate, one key and one CA file serve the peer port (mTLS: both sides verify against the CA),
+the HTTP port and outgoing peer connections.
 
-Vocabulary
-----------
-- *leaf*: the node's own certificate, the first one in ``tls_cert_file``; intermediates may follow it.
-- *trial*: a handshake of the node with itself, in memory. It fails for every reason for which all peers would
-  refuse the certificate: a wrong key, another CA, a certificate that is not valid for clients.
-- *plain*: a connection that does not begin with a TLS handshake.
+Modules:
 
-Invariants
-----------
-- Each new connection uses the newest valid certificate; open connections keep theirs.
-- A change of the files that fails the trial has no effect: the old certificate stays in use, and a log line
-  and a counter say so.
-- No session is resumed on the peer port, so a CA that was removed from the file admits nobody.
-- Unknown clients cost a bounded amount: handshakes in progress are limited in number and time, and the oldest
-  is ended for a new one.
-- Keys are read by OpenSSL only; no key and no secret is ever logged.
+- ``ssl_context``: the settings shared by every ``ssl.SSLContext`` in kvnode, including those for
+  external servers.
+- ``contexts``: builds contexts from the files and validates them with a trial handshake.
+- ``reloader``: rebuilds the contexts when the files change.
+- ``listener``, ``transport``: accept and encrypt connections. ``plain`` listens on a port without TLS.
+- ``names``: matches host names. ``pem`` recognizes files that are mistaken for PEM.
+- ``authority``: creates CAs and certificates for ``kvnode tls`` and ``kvnode dev --tls``.
 
-Not supported: revocation lists (use short-lived certificates, which are replaced without a restart), and a
-certificate per name (SNI). Open connections are not ended when a certificate changes.
+Terms:
+
+- *leaf*: the node's own certificate, the first one in ``tls_cert_file``. Intermediates may follow it.
+- *trial handshake*: an in-memory handshake of the node with itself. It detects problems that would make
+  every peer reject the certificate: a wrong key, a different CA, or no client authentication usage.
+- *plain*: a connection that does not start with a TLS handshake.
+
+Invariants:
+
+- A new connection uses the newest valid certificate. Open connections keep theirs and are not closed.
+- If changed files fail the trial handshake, the old certificate stays in use, and the failure is logged
+  and counted.
+- Sessions are not resumed on the peer port, so a CA that is removed from the file is no longer trusted.
+- Handshakes in progress are limited in number and duration. At the limit, the oldest one is canceled.
+- Only OpenSSL reads the node's private key. Keys and secrets are never logged.
+
+Revocation lists and per-name certificates (SNI) are not supported. Instead of revocation, use
+short-lived certificates, which are replaced without a restart.
 """

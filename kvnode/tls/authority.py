@@ -1,8 +1,8 @@
-"""Makes certificate authorities and certificates: for ``kvnode tls``, ``kvnode dev --tls``, and tests.
+"""Creates certificate authorities and certificates for ``kvnode tls``, ``kvnode dev --tls`` and tests.
 
-Only this module needs ``cryptography``, and a running node does not import it: it reads certificates with
-Python's own ``ssl``. Keys are ECDSA over P-256, since a handshake costs a tenth of one with RSA. Files are
-replaced as a whole, and only their owner can read keys.
+A running node does not import this module; it reads certificates with the standard ``ssl`` module. Keys
+are ECDSA P-256, because a handshake costs a tenth as much as with RSA. Files are replaced atomically,
+and key files are readable only by their owner.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ from kvnode.text.decoding import decode_text
 CA_DAYS = 3650
 CERT_DAYS = 365
 _SKEW = datetime.timedelta(minutes=5)
-"""Certificates are valid from a little earlier on: the clock of whoever checks them may be behind."""
+"""Certificates are backdated by this much, because the verifier's clock may be behind."""
 _NAMES_MAX = 256
 
 
 class Pair(NamedTuple):
-    """A certificate and its key, PEM."""
+    """A certificate and its private key, both PEM-encoded."""
 
     cert: bytes
     key: bytes
 
 
 def make_secret() -> str:
-    """Return a new peer secret: 256 bits, printable."""
+    """Return a new random peer secret of 256 bits as printable text."""
     return secrets.token_urlsafe(32)
 
 
 def make_ca(name: str = "kvnode CA", days: int = CA_DAYS) -> Pair:
-    """Make a certificate authority that signs nodes and clients, and no further authorities."""
+    """Create a CA that can sign node and client certificates, but no intermediate CAs."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _subject(name)
     builder = (
@@ -63,22 +63,22 @@ def make_certificate(
     days: int = CERT_DAYS,
     server: bool = True,
 ) -> Pair:
-    """Make a certificate for a node, or for a client.
+    """Create a node certificate or a client certificate.
 
     Args:
-        ca: The authority that signs it.
-        name: Common name, which only people read.
-        hosts: DNS names, also with a star as their first label, and IP addresses.
-        days: How long it is good; never longer than the CA itself.
-        server: For a node, which is a server and a client to the others; False: for a client only.
+        ca: The CA that signs it.
+        name: The common name, which is informational only.
+        hosts: DNS names, optionally with ``*`` as the first label, and IP addresses.
+        days: Validity period. The certificate never outlives the CA.
+        server: True for a node, which acts as both server and client; False for a client.
 
     Raises:
-        BadRequest: A node without a host, an invalid host, or a CA that cannot sign.
+        BadRequest: A node certificate has no host, a host is invalid, or the CA cannot sign.
     """
     if server and not hosts:
         raise BadRequest("a node's certificate needs at least one name or address")
     if len(hosts) > _NAMES_MAX:
-        raise BadRequest(f"at most {_NAMES_MAX} names fit into a certificate")
+        raise BadRequest(f"a certificate can have at most {_NAMES_MAX} names")
     authority, authority_key = _load(ca)
     key = ec.generate_private_key(ec.SECP256R1())
     purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -104,10 +104,10 @@ def make_certificate(
 
 
 def write_file(path: Path, data: bytes, *, private: bool) -> None:
-    """Replace a file as a whole; a private one is readable by its owner only.
+    """Replace a file atomically. A private file is readable only by its owner.
 
     Raises:
-        OSError: From the file system.
+        OSError: The file cannot be written.
     """
     fresh = path.with_name(path.name + ".new")
     mode = 0o600 if private else 0o644
@@ -130,7 +130,7 @@ def expiry(cert: bytes) -> datetime.datetime:
 
 
 def hosts(cert: bytes) -> list[str]:
-    """Return the DNS names and addresses that a certificate is for."""
+    """Return the DNS names and IP addresses that a certificate is valid for."""
     try:
         extension = x509.load_pem_x509_certificate(cert).extensions.get_extension_for_class(
             x509.SubjectAlternativeName
@@ -179,7 +179,7 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 
 def _subject(name: str) -> x509.Name:
-    # A common name holds 64 characters; a pod's full name is longer.
+    # A common name is limited to 64 characters, and a pod's fully qualified name can be longer.
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
 
 
@@ -202,11 +202,11 @@ def _load(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.
         certificate = x509.load_pem_x509_certificate(decode_text(ca.cert).encode())
         key = serialization.load_pem_private_key(decode_text(ca.key).encode(), password=None)
     except (ValueError, TypeError) as error:
-        raise BadRequest(f"no certificate authority: {error}") from error
+        raise BadRequest(f"cannot load the certificate authority: {error}") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-        raise BadRequest("the authority's key is neither ECDSA nor RSA")
+        raise BadRequest("the CA key is neither ECDSA nor RSA")
     if key.public_key() != certificate.public_key():
-        raise BadRequest("the authority's key does not belong to its certificate")
+        raise BadRequest("the CA key does not match the CA certificate")
     return certificate, key
 
 

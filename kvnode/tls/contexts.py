@@ -1,4 +1,4 @@
-"""Makes ``ssl`` contexts from certificate files, and tests them by a handshake of the node with itself."""
+"""Builds ``ssl`` contexts from certificate files and validates them with an in-memory handshake."""
 
 from __future__ import annotations
 
@@ -13,70 +13,71 @@ from kvnode.tls.pem import mistaken_form
 from kvnode.tls.ssl_context import client_context, server_context
 
 _NO_CHECK_TIME = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME, which Python has no name for."""
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the ``ssl`` module does not export."""
 _STEPS_MAX = 16
-"""Flights of a handshake in memory; TLS 1.3 needs three."""
+"""Maximum number of flights in the trial handshake. TLS 1.3 needs three."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsFiles:
-    """Where the certificate is, and what it is used for."""
+    """The paths of the certificate files and what they are used for."""
 
     cert: str
-    """The leaf, then its intermediates, PEM."""
+    """PEM file with the leaf certificate, followed by any intermediates."""
     key: str
-    """Its private key, PEM, not encrypted."""
+    """PEM file with the unencrypted private key."""
     ca: str = ""
-    """Certificates that a peer's, or a client's, must lead to; empty: none."""
+    """PEM file with the CAs that peer and client certificates must chain to; empty if there is none."""
     peers: bool = True
-    """Used between nodes: it must be valid for both ends, under the cluster's CA."""
+    """Whether peers use the certificate. It must then be signed by the CA, for both servers and clients."""
     verify_clients: bool = False
-    """Ask HTTP clients for a certificate of the CA."""
+    """Whether to request a certificate signed by the CA from HTTP clients."""
     min_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
 
     @property
     def paths(self) -> tuple[str, ...]:
-        """All files that are read."""
+        """The paths of all configured files."""
         return tuple(path for path in (self.cert, self.key, self.ca) if path)
 
 
 class Leaf(NamedTuple):
-    """Facts about the node's own certificate."""
+    """Details of the node's own certificate."""
 
     names: tuple[str, ...]
     not_before: float
-    """Seconds since 1970."""
+    """Unix time in seconds, like the other dates."""
     not_after: float
     ca_not_after: float
-    """When the last of the CA's certificates expires; infinity without a CA."""
+    """The latest expiry among the CA certificates; infinity without a CA."""
     serial: str
 
 
 class Contexts(NamedTuple):
-    """What new connections use. Immutable: a new certificate gets new contexts."""
+    """The contexts for new connections. A new certificate gets a new instance."""
 
     peer_server: ssl.SSLContext | None
-    """For accepted connections of the peer port; None: not used between nodes."""
+    """For incoming peer connections; None if peers do not use TLS."""
     peer_client: ssl.SSLContext | None
-    """For dialling peers; checks the name."""
+    """For outgoing peer connections. Verifies the host name."""
     http: ssl.SSLContext
     leaf: Leaf
 
 
 def build(files: TlsFiles) -> Contexts:
-    """Read the files and test them. Blocks for the disk and for some milliseconds of computing.
+    """Load and validate the files. Blocks on disk I/O and uses a few milliseconds of CPU time.
 
-    A certificate that has expired, or is not valid yet, passes: refusing to start would not help, and a new
-    one may follow soon. ``Leaf`` has the dates.
+    A certificate that has expired or is not yet valid is accepted, because refusing to start would not
+    help and a replacement may arrive soon. ``Leaf`` reports the dates.
 
     Raises:
-        SettingError: They cannot be used. The message begins with the setting that is wrong.
+        SettingError: The files are unusable. The message starts with the offending setting.
     """
-    _readable(files)
+    _check_readable(files)
     http = _server(files, verify=False)
     if files.verify_clients:
         _trust(http, files.ca)
-        # Optional, because probes of the kubelet show none; ``http`` refuses everything else to them.
+        # Optional, because kubelet probes present no certificate. ``kvnode.http`` denies all other
+        # requests without one.
         http.verify_mode = ssl.CERT_OPTIONAL
         _no_resumption(http)
     http.set_alpn_protocols(["http/1.1"])
@@ -85,10 +86,10 @@ def build(files: TlsFiles) -> Contexts:
         server = _server(files, verify=True)
         _no_resumption(server)
         client = _client(files)
-    return Contexts(server, client, http, _trial(files))
+    return Contexts(server, client, http, _trial_handshake(files))
 
 
-def _readable(files: TlsFiles) -> None:
+def _check_readable(files: TlsFiles) -> None:
     for flag, path in (
         ("--tls-cert-file", files.cert), ("--tls-key-file", files.key), ("--tls-ca-file", files.ca)
     ):  # fmt: skip
@@ -136,20 +137,20 @@ def _load_certificate(context: ssl.SSLContext, files: TlsFiles) -> None:
         context.load_cert_chain(files.cert, files.key, password=_no_password)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            text = f"--tls-key-file: the key in {files.key} does not belong to {files.cert}"
+            text = f"--tls-key-file: the key in {files.key} does not match {files.cert}"
         elif error.reason == "EE_KEY_TOO_SMALL" or error.reason == "CA_MD_TOO_WEAK":
             text = f"--tls-cert-file: {files.cert} is too weak: {error.reason}"
         else:
             text = (
-                f"--tls-cert-file, --tls-key-file: no PEM certificate with its key in {files.cert}, "
+                f"--tls-cert-file, --tls-key-file: no PEM certificate and key in {files.cert}, "
                 f"{files.key}: {error.reason or error}"
             )
         raise SettingError(text) from error
 
 
 def _no_password() -> str:
-    # Without this OpenSSL would ask on the terminal, and wait.
-    raise SettingError("--tls-key-file: the key is encrypted; give one without a pass phrase")
+    # Without this callback, OpenSSL would prompt on the terminal and block.
+    raise SettingError("--tls-key-file: the key is encrypted; use a key without a passphrase")
 
 
 def _trust(context: ssl.SSLContext, path: str) -> None:
@@ -164,11 +165,11 @@ def _trust(context: ssl.SSLContext, path: str) -> None:
 # -- trial handshake --------------------------------------------------------------------------------
 
 
-def _trial(files: TlsFiles) -> Leaf:
-    """Do a handshake of the node with itself; return what a peer learns of the certificate.
+def _trial_handshake(files: TlsFiles) -> Leaf:
+    """Perform an in-memory handshake of the node with itself, and return the certificate's details.
 
     Raises:
-        SettingError: Peers would refuse the certificate.
+        SettingError: Peers would reject the certificate.
     """
     server = _server(files, verify=files.peers)
     client = client_context()
@@ -176,16 +177,16 @@ def _trial(files: TlsFiles) -> Leaf:
     _harden(client, files)
     if files.peers:
         _load_certificate(client, files)
-    # A certificate for HTTP alone may come from any CA, so the trial trusts the certificate itself.
+    # An HTTP-only certificate may come from any CA, so the trial trusts the certificate itself.
     _trust(client, files.ca if files.peers else files.cert)
     for context in (server, client):
         context.verify_flags |= _NO_CHECK_TIME
     try:
-        certificate = _shake_hands(server, client)
+        certificate = _handshake(server, client)
     except ssl.SSLCertVerificationError as error:
         raise SettingError(
-            f"--tls-cert-file: {files.cert} is not accepted under --tls-ca-file {files.ca}: "
-            f"{error.verify_message}. It must be signed by that CA, for servers and for clients"
+            f"--tls-cert-file: {files.cert} cannot be verified with --tls-ca-file {files.ca}: "
+            f"{error.verify_message}. It must be signed by that CA, for both server and client authentication"
         ) from error
     except ssl.SSLError as error:
         raise SettingError(f"--tls-cert-file: {files.cert}: {error.reason or error}") from error
@@ -198,7 +199,7 @@ def _trial(files: TlsFiles) -> Leaf:
     )
 
 
-def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> Mapping[str, Any]:
+def _handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> Mapping[str, Any]:
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
         client.wrap_bio(to_client, to_server, server_hostname="kvnode"),
@@ -214,7 +215,7 @@ def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> Mapping[str,
                 continue
         if len(done) == 2:
             return ends[0].getpeercert() or {}
-    raise AssertionError("a handshake in memory did not end")
+    raise AssertionError("the in-memory handshake did not finish")
 
 
 def _ca_not_after(context: ssl.SSLContext) -> float:

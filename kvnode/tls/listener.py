@@ -1,8 +1,8 @@
-"""A listening socket that speaks TLS with the newest certificate and recognises plain connections.
+"""A TLS listener that always uses the newest certificate and detects plaintext connections.
 
-``loop.create_server(ssl=…)`` would keep its first context, and it reports no failed handshakes. Here the
-first byte of each accepted connection tells TLS from plain text; then ``transport`` gets it with the present
-context.
+``loop.create_server(ssl=…)`` would keep its initial context and does not report failed handshakes. This
+listener peeks at the first byte of each connection to tell TLS from plaintext, and then wraps the
+connection in a ``TlsTransport`` with the current context.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from kvnode.tls.ssl_context import reason_of
 from kvnode.tls.transport import TlsTransport
 
 HANDSHAKE_BYTE = 0x16
-"""The first byte of a TLS connection: a record of the handshake (RFC 8446 §5.1)."""
-_ACCEPTS_PER_TURN = 16
+"""The first byte of a TLS connection: the record type "handshake" (RFC 8446 §5.1)."""
+_ACCEPTS_PER_ITERATION = 16
 _PAUSE_S = 0.5
-"""How long accepting pauses when the process has no file descriptor left."""
+"""How long to stop accepting after the process has run out of file descriptors or memory."""
 _LINGER_S = 1.0
-"""How long a refused client may take to read the reason."""
+"""How long a rejected client has to read the error."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,14 +33,16 @@ class Refusal:
     """A connection that failed the handshake."""
 
     host: str
-    """IP address."""
+    """The client's IP address."""
     plain: bool
-    """It did not begin with TLS."""
+    """Whether the client sent plaintext instead of a TLS handshake."""
     reason: str
 
 
 class TlsListener:
-    """Listens on one port. Owned by one loop; ``start``, then ``close``."""
+    """Listens for TLS connections on one port. Belongs to one event loop; call ``start``, then
+    ``close``.
+    """
 
     def __init__(
         self,
@@ -54,17 +56,17 @@ class TlsListener:
         shutdown_timeout_s: float = 2.0,
         waiting_max: int = 256,
     ) -> None:
-        """Make a listener that does not listen yet.
+        """Create the listener. It does not listen until ``start`` is called.
 
         Args:
-            context: Gives the context for the next connection.
-            make_protocol: Makes its protocol; called after the handshake.
-            refused: Called for each connection that was refused, but not for those that the client closed.
-            plain_answer: Gives the answer to a plain connection before it is closed.
-            allow_plain: Whether plain connections are served too.
-            handshake_timeout_s: From the accept to the first byte, and from there to the handshake's end.
-            shutdown_timeout_s: How long a closing connection waits for the other end to close it too.
-            waiting_max: Connections in their handshake; with more the oldest is closed.
+            context: Returns the context for the next connection.
+            make_protocol: Creates a connection's protocol, after the handshake.
+            refused: Called for each rejected connection, but not for those that the client closed.
+            plain_answer: Returns the bytes to send to a plaintext client before disconnecting it.
+            allow_plain: Returns whether plaintext connections are served too.
+            handshake_timeout_s: Timeout for the first byte, and again for the rest of the handshake.
+            shutdown_timeout_s: How long a closing connection waits for the client to close its side.
+            waiting_max: Limit on concurrent handshakes. Above it, the oldest one is canceled.
         """
         self._context = context
         self._make_protocol = make_protocol
@@ -77,16 +79,17 @@ class TlsListener:
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._waiting: dict[asyncio.Task[None], None] = {}
-        self._leaving: set[asyncio.Task[None]] = set()
-        """Handshakes that were cancelled for newer ones, until they have ended."""
-        self._under_way = 0
-        """Open sockets of both."""
+        self._canceled: set[asyncio.Task[None]] = set()
+        """Handshakes that were canceled to make room for newer ones but have not finished yet."""
+        self._open_sockets = 0
+        """Number of sockets held by ``_waiting`` and ``_canceled`` together."""
         self._timers: set[asyncio.TimerHandle] = set()
         self.port = 0
-        """The port, once started."""
+        """The bound port, set by ``start``."""
 
     async def start(self, host: str, port: int, backlog: int = 100) -> None:
-        """Listen, see ``kvnode.net.addresses.listen_hosts``; port 0 takes a free one.
+        """Start listening on ``host`` (see ``kvnode.net.addresses.listen_hosts``). Port 0 picks a free
+        port.
 
         Raises:
             OSError: An address cannot be bound.
@@ -97,7 +100,7 @@ class TlsListener:
             for row in await self._loop.getaddrinfo(
                 one or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
             )
-            # "Every address" means those that the host has; the loops' own servers do the same.
+            # For the wildcard address, skip IPv6 if the host lacks it, as asyncio and uvloop do.
             if one or row[0] != socket.AF_INET6 or socket.has_dualstack_ipv6()
         ]
         try:
@@ -131,20 +134,20 @@ class TlsListener:
 
     async def wait_closed(self) -> None:
         """Wait until no handshake is in progress."""
-        if self._under_way:
-            await asyncio.wait([*self._waiting, *self._leaving])
+        if self._open_sockets:
+            await asyncio.wait([*self._waiting, *self._canceled])
 
     @property
     def waiting(self) -> int:
-        """Connections in their handshake."""
+        """Number of handshakes in progress."""
         return len(self._waiting)
 
     # -- one connection -----------------------------------------------------------------------------
 
     def _accept(self, listening: socket.socket) -> None:
-        for _ in range(_ACCEPTS_PER_TURN):
-            if self._under_way >= self._waiting_max + _ACCEPTS_PER_TURN:
-                return  # cancelled handshakes hold their sockets until the next turn
+        for _ in range(_ACCEPTS_PER_ITERATION):
+            if self._open_sockets >= self._waiting_max + _ACCEPTS_PER_ITERATION:
+                return  # canceled handshakes keep their sockets until the next loop iteration
             try:
                 accepted, address = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -159,28 +162,28 @@ class TlsListener:
                 self._admit(accepted, str(address[0])), name="tls handshake"
             )
             self._waiting[task] = None
-            self._under_way += 1
+            self._open_sockets += 1
             task.add_done_callback(self._ended)
             if len(self._waiting) > self._waiting_max:
                 oldest = next(iter(self._waiting))
                 del self._waiting[oldest]
-                self._leaving.add(oldest)
+                self._canceled.add(oldest)
                 oldest.cancel()
 
     def _pause(self, listening: socket.socket) -> None:
         self._loop.remove_reader(listening)
 
-        def go_on() -> None:
+        def resume() -> None:
             self._timers.discard(timer)
             self._loop.add_reader(listening, self._accept, listening)
 
-        timer = self._loop.call_later(_PAUSE_S, go_on)
+        timer = self._loop.call_later(_PAUSE_S, resume)
         self._timers.add(timer)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        self._under_way -= 1
+        self._open_sockets -= 1
         self._waiting.pop(task, None)
-        self._leaving.discard(task)
+        self._canceled.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._loop.call_exception_handler(
                 {"message": "a TLS handshake failed unexpectedly", "exception": error, "task": task}
@@ -192,20 +195,20 @@ class TlsListener:
             async with asyncio.timeout(self._handshake_timeout_s):
                 first = await self._first_byte(accepted)
             if not first:
-                return  # a probe that only connects
+                return  # a TCP probe that sends nothing
             plain = first[0] != HANDSHAKE_BYTE
             if plain and not self._allow_plain():
                 self._refused(Refusal(host=host, plain=True, reason="no TLS"))
-                await self._tell(accepted)
+                await self._reject_plaintext(accepted)
                 return
             given = True
-            await self._hand_over(accepted, plain=plain)
+            await self._start_protocol(accepted, plain=plain)
         except (ConnectionResetError, BrokenPipeError):
-            pass  # the client closed it: nobody was refused
+            pass  # the client disconnected, which is not a rejection
         except TimeoutError:
-            self._refused(Refusal(host=host, plain=False, reason="no handshake in time"))
+            self._refused(Refusal(host=host, plain=False, reason="the TLS handshake timed out"))
         except ssl.SSLError as error:
-            self._refused(Refusal(host=host, plain=False, reason=_why(error)))
+            self._refused(Refusal(host=host, plain=False, reason=_describe(error)))
         except OSError as error:
             reason = str(error) or type(error).__name__
             self._refused(Refusal(host=host, plain=False, reason=reason))
@@ -213,7 +216,7 @@ class TlsListener:
             if not given:
                 accepted.close()
 
-    async def _hand_over(self, accepted: socket.socket, *, plain: bool) -> None:
+    async def _start_protocol(self, accepted: socket.socket, *, plain: bool) -> None:
         connect = self._loop.connect_accepted_socket
         if plain:
             await connect(self._make_protocol, accepted)
@@ -232,7 +235,7 @@ class TlsListener:
             raise failure
 
     async def _first_byte(self, accepted: socket.socket) -> bytes:
-        """Wait for the first byte without consuming it; empty at the end of the stream."""
+        """Wait for the first byte without consuming it. Return empty bytes at EOF."""
         while True:
             try:
                 return accepted.recv(1, socket.MSG_PEEK)
@@ -252,8 +255,10 @@ class TlsListener:
         finally:
             self._loop.remove_reader(accepted)
 
-    async def _tell(self, accepted: socket.socket) -> None:
-        """Answer in plain text, and let the client read it: closing at once may reset the connection."""
+    async def _reject_plaintext(self, accepted: socket.socket) -> None:
+        """Send the plaintext error and wait briefly, because an immediate close could reset the
+        connection.
+        """
         with suppress(OSError, TimeoutError):
             accepted.recv(65536)
             accepted.send(self._plain_answer())
@@ -262,7 +267,7 @@ class TlsListener:
                 await self._readable(accepted)
 
 
-def _why(error: ssl.SSLError) -> str:
+def _describe(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate was refused: {error.verify_message}"
+        return f"its certificate was rejected: {error.verify_message}"
     return reason_of(error)

@@ -1,4 +1,4 @@
-"""Matches certificates and host names, by the parts of RFC 6125 that are in use. Pure."""
+"""Matches host names against certificates, following the commonly used parts of RFC 6125."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from typing import Any
 
 Certificate = Mapping[str, Any]
-"""What ``ssl.SSLSocket.getpeercert()`` returns."""
+"""The return value of ``ssl.SSLSocket.getpeercert()``."""
 
 
 def certificate_names(certificate: Certificate) -> tuple[str, ...]:
-    """Return the DNS names and IP addresses that a certificate is for, in its order.
+    """Return a certificate's DNS names and IP addresses, in order.
 
-    Only subject alternative names count; common names are obsolete.
+    Only subject alternative names count, because matching on the common name is obsolete.
     """
     return tuple(
         str(value)
@@ -23,9 +23,9 @@ def certificate_names(certificate: Certificate) -> tuple[str, ...]:
 
 
 def matches(certificate: Certificate, host: str) -> bool:
-    """Return whether a certificate is for ``host``, a DNS name or an IP address.
+    """Return whether a certificate is valid for ``host``, which is a DNS name or an IP address.
 
-    A star stands for exactly the first label; an IP address only matches itself.
+    A wildcard matches exactly one leftmost label. IP addresses must match exactly.
     """
     host = host.rstrip(".").lower()
     address = _address(host)
@@ -45,7 +45,7 @@ def _dns_matches(pattern: str, host: str) -> bool:
     if not pattern.startswith("*."):
         return pattern == host
     first, _, rest = host.partition(".")
-    # At least two labels have to follow the star: "*.com" matches nothing.
+    # At least two labels must follow the wildcard, so "*.com" matches nothing.
     return bool(first) and rest == pattern[2:] and "." in rest
 
 

@@ -1,11 +1,11 @@
-"""Says what a file is that was given as PEM and that OpenSSL does not read."""
+"""Recognizes files that are often mistaken for PEM, to explain why OpenSSL cannot read them."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 _FORMS = {
-    b"\xef\xbb\xbf": "text with a byte-order mark before it",
+    b"\xef\xbb\xbf": "text with a byte-order mark",
     b"\xff\xfe": "UTF-16 text",
     b"\xfe\xff": "UTF-16 text",
     b"\x30\x82": "binary (DER or PKCS #12)",
@@ -14,10 +14,10 @@ _FORMS = {
 
 
 def mistaken_form(path: str) -> str:
-    """Return what a file is instead of PEM; empty: nothing speaks against PEM.
+    """Describe the file's format if it is known not to be PEM; otherwise return an empty string.
 
     Raises:
-        OSError: It cannot be read.
+        OSError: The file cannot be read.
     """
     with Path(path).open("rb") as file:
         head = file.read(3)

@@ -1,4 +1,4 @@
-"""The listening socket of a port without TLS."""
+"""A listener for ports without TLS."""
 
 from __future__ import annotations
 
@@ -11,31 +11,33 @@ from functools import partial
 from kvnode.net.addresses import listen_hosts
 
 ACCEPTS_PER_TURN = 64
-"""Each takes some 50 µs."""
+"""Limit on additional accepts per event-loop iteration. Each takes about 50 µs."""
 
 
 class PlainListener:
-    """Listens on one port of one or several addresses. ``start``, then ``close``."""
+    """Listens on one port at one or more addresses. Call ``start``, then ``close``."""
 
     def __init__(self, make_protocol: Callable[[], asyncio.Protocol], waiting_max: int = 0) -> None:
-        """Make a listener that does not listen yet; each connection gets a protocol of its own.
+        """Create the listener. It does not listen until ``start`` is called.
 
-        uvloop accepts one connection in each turn. Behind a crowd that connects to a busy node, a health
-        probe would wait for a second; so further ones are accepted with it, of which ``waiting_max`` may be
-        without their protocol at a time.
+        uvloop accepts only one connection per event-loop iteration, so on a busy node a health probe
+        could wait a second behind a burst of new clients. If ``waiting_max`` is set, each accept
+        therefore triggers further ones. At most that many accepted connections wait for their protocol
+        at a time.
         """
         self._make_protocol = make_protocol
         self._waiting_max = waiting_max
         self._waiting: set[asyncio.Task[None]] = set()
         self._sockets: list[socket.socket] = []
-        """Those of the servers once more."""
+        """Duplicates of the servers' listening sockets, for the additional accepts."""
         self._is_due = False
         self._servers: list[asyncio.Server] = []
         self.port = 0
-        """The port, once started."""
+        """The bound port, set by ``start``."""
 
     async def start(self, hosts: str, port: int, backlog: int = 100) -> None:
-        """Listen, see ``kvnode.net.addresses.listen_hosts``; port 0 takes a free one.
+        """Start listening on ``hosts`` (see ``kvnode.net.addresses.listen_hosts``). Port 0 picks a free
+        port.
 
         Raises:
             OSError: An address cannot be bound.
@@ -66,7 +68,7 @@ class PlainListener:
     def _accept_more(self) -> None:
         self._is_due = False
         for listening in self._sockets:
-            with suppress(OSError):  # nobody waits; the loop's own server meets any other error too
+            with suppress(OSError):  # backlog is empty; the loop's server handles other errors
                 for _ in range(min(ACCEPTS_PER_TURN, self._waiting_max - len(self._waiting))):
                     task = asyncio.create_task(self._connect(listening.accept()[0]))
                     self._waiting.add(task)
@@ -79,7 +81,7 @@ class PlainListener:
             accepted.close()
 
     def close(self) -> None:
-        """Stop listening; connections stay. Idempotent."""
+        """Stop listening, but leave open connections alone. Idempotent."""
         for server in self._servers:
             server.close()
         while self._sockets:

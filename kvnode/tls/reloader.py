@@ -1,8 +1,8 @@
-"""A value that is made from files, and made again when they change.
+"""A value that is loaded from files and reloaded when they change.
 
-The files are polled, since notifications do not cover every way of changing them: kubelet replaces a symbolic
-link, tools rename a new file over the old one, editors write in place, and NFS announces nothing. A poll is
-one ``stat`` per file; links are followed, so a replaced link counts as a change.
+The files are polled, because change notifications miss some updates: the kubelet swaps a symbolic link,
+tools rename a new file over the old one, editors write in place, and NFS sends no notifications. A poll
+costs one ``stat`` per file. It follows links, so a swapped link counts as a change.
 """
 
 from __future__ import annotations
@@ -23,61 +23,61 @@ Signature = tuple[tuple[int, ...], ...]
 
 
 class Watched(Generic[T]):
-    """A value and the files that it is made from.
+    """A value and the files that it is loaded from.
 
     Attributes:
-        value: Made from the newest files that could be used.
-        reloads: How many changes were accepted.
-        failures: How many changes were refused.
+        value: The value loaded from the newest valid files.
+        reloads: Number of successful reloads.
+        failures: Number of failed reloads.
     """
 
     def __init__(self, what: str, paths: tuple[str, ...], make: Callable[[], T]) -> None:
-        """Make the value for the first time.
+        """Load the initial value.
 
         Args:
-            what: Its name in the log, such as ``certificate``.
-            paths: The files; with none the value never changes.
-            make: Makes the value; blocks; raises ``SettingError`` when the files cannot be used.
+            what: The value's name in log messages, such as ``certificate``.
+            paths: The files to watch. If there are none, the value never changes.
+            make: Loads the value. It may block, and raises ``SettingError`` if the files are unusable.
 
         Raises:
-            SettingError: From ``make``.
+            SettingError: ``make`` failed.
         """
         self._what = what
         self._paths = paths
         self._make = make
-        self._seen = self._look()
+        self._seen = self._stat_files()
         self.value = make()
         self.reloads = 0
         self.failures = 0
 
     def refresh(self, *, again: bool = False) -> bool:
-        """Poll the files, and make the value again if they changed. Blocks; must not run concurrently.
+        """Poll the files and reload the value if they changed. Blocks, and must not run concurrently.
 
         Args:
-            again: Make it again even if they did not change.
+            again: Reload even if the files are unchanged.
 
         Returns:
-            Whether ``value`` was replaced. Files that cannot be used are logged, once for each change.
+            Whether ``value`` was replaced. A failed reload is logged once per change.
         """
-        before = self._look()
+        before = self._stat_files()
         if before == self._seen and not again:
             return False
         try:
             value = self._make()
         except SettingError as error:
-            # Perhaps the new key is still missing: when it comes, that is another change.
+            # The new key may not have been written yet. Its arrival will count as another change.
             self._seen = before
             self.failures += 1
             _LOG.error("reload_refused", what=self._what, error=str(error), kept="the one in use")
             return False
-        if self._look() != before:
-            return False  # they are being changed right now: the next poll finds them complete
+        if self._stat_files() != before:
+            return False  # the files changed during the load; the next poll retries
         self._seen = before
         self.value = value
         self.reloads += 1
         return True
 
-    def _look(self) -> Signature:
+    def _stat_files(self) -> Signature:
         found: list[tuple[int, ...]] = []
         for path in self._paths:
             try:

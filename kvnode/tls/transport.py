@@ -1,7 +1,8 @@
-"""TLS on an accepted connection: between the loop's transport and the application's protocol.
+"""Server-side TLS as a layer between the event loop's transport and the application's protocol.
 
-Why not the loop's own: asyncio and uvloop end a TLS connection as soon as the client has closed its side, and
-drop what is written afterwards. A client that asks, closes its side and then reads would get no answer.
+The TLS support of asyncio and uvloop is not used, because it closes the connection as soon as the
+client half-closes and drops later writes. A client that sends a request, half-closes and then reads
+would get no response.
 """
 
 from __future__ import annotations
@@ -13,25 +14,27 @@ from contextlib import suppress
 from typing import Any, cast
 
 _RECORD_BYTES = 16_384
-"""The most that one record carries (RFC 8446 §5.1): reading so much leaves nothing inside OpenSSL."""
-_NOBODY = asyncio.Protocol()
-"""Stands for the application before the handshake has ended, and after the connection has."""
+"""Maximum payload of a TLS record (RFC 8446 §5.1). A read of this size leaves nothing buffered in
+OpenSSL.
+"""
+_NO_PROTOCOL = asyncio.Protocol()
+"""Placeholder for the application's protocol before the handshake and after the connection is lost."""
 
 
 class TlsTransport(asyncio.Protocol, asyncio.Transport):
-    """The server's end of one connection: a protocol to the socket, a transport to the application.
+    """The server side of a TLS connection: a protocol for the socket, and a transport for the
+    application.
 
-    A client may close its side and still gets its answer, as without TLS. Its ``close_notify`` counts as the
-    end of what it sends, and so does a TCP connection that ends without one: HTTP and the frames between
-    nodes tell themselves whether a message is complete, so that nothing cut off is taken for a whole.
+    As without TLS, a client can half-close and still receive its response. Both ``close_notify`` and a
+    TCP FIN without it count as EOF. Truncation is not a risk, because HTTP and peer frames delimit
+    their own messages.
     """
 
     __slots__ = (
-        "_end_waits",
-        "_facts",
+        "_eof_pending",
         "_incoming",
+        "_input_closed",
         "_is_closing",
-        "_is_deaf",
         "_is_paused",
         "_make_protocol",
         "_outgoing",
@@ -40,6 +43,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         "_socket",
         "_timer",
         "_tls",
+        "_tls_info",
         "outcome",
     )
 
@@ -50,77 +54,78 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         *,
         shutdown_timeout_s: float,
     ) -> None:
-        """Make it the protocol of a new connection.
+        """Create the TLS layer for a newly accepted connection.
 
         Args:
-            context: For the handshake.
-            make_protocol: Makes the application's protocol; called after the handshake.
-            shutdown_timeout_s: How long ``close`` waits for the client to close its side too.
+            context: The context for the handshake.
+            make_protocol: Creates the application's protocol, after the handshake.
+            shutdown_timeout_s: How long ``close`` waits for the client to close its side.
         """
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         super().__init__()
-        self._facts: dict[str, Any] = {"sslcontext": context, "ssl_object": self._tls}
+        self._tls_info: dict[str, Any] = {"sslcontext": context, "ssl_object": self._tls}
         self._make_protocol = make_protocol
         self._shutdown_timeout_s = shutdown_timeout_s
-        self._protocol: asyncio.BaseProtocol = _NOBODY
+        self._protocol: asyncio.BaseProtocol = _NO_PROTOCOL
         self._socket = cast("asyncio.Transport", None)
         self._timer: asyncio.TimerHandle | None = None
         self._is_paused = False
-        self._is_deaf = False
-        """The client has closed its side, or this one is closing: what still comes is thrown away."""
-        self._end_waits = False
-        """The application has paused, and is told of the client's end when it reads on."""
+        self._input_closed = False
+        """Set once either side has closed. Any further input is discarded."""
+        self._eof_pending = False
+        """EOF arrived while reading was paused, and is delivered when the application resumes."""
         self._is_closing = False
         self.outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        """Why the handshake failed; None: the application has the connection."""
+        """Resolves to the handshake error, or to None once the application has the connection."""
 
-    # -- what the socket's transport calls ------------------------------------------------------------
+    # -- protocol methods, called by the socket's transport
+    # ---------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for the client to begin."""
+        """Store the socket's transport and wait for the client to start the handshake."""
         self._socket = cast("asyncio.Transport", transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the application, if it had the connection."""
-        self._is_closing = self._is_deaf = True
+        """Fail an unfinished handshake, or notify the application."""
+        self._is_closing = self._input_closed = True
         if self._timer is not None:
             self._timer.cancel()
         if not self.outcome.done():
             self.outcome.set_result(exc or ConnectionResetError("closed during the handshake"))
-        protocol, self._protocol = self._protocol, _NOBODY
+        protocol, self._protocol = self._protocol, _NO_PROTOCOL
         protocol.connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Decrypt."""
-        if self._is_deaf:
+        """Continue the handshake, or decrypt the data and pass it to the application."""
+        if self._input_closed:
             return
         self._incoming.write(data)
-        if self._protocol is _NOBODY:
-            self._shake_hands()
+        if self._protocol is _NO_PROTOCOL:
+            self._handshake()
         else:
             self._read()
 
     def eof_received(self) -> bool:
-        """The client sends nothing more; the connection stays while the application wants to answer."""
-        if not self._is_deaf:
-            self._is_deaf = True
-            self._tell_end()
+        """Pass EOF to the application, and keep the connection open if it still wants to write."""
+        if not self._input_closed:
+            self._input_closed = True
+            self._deliver_eof()
         return not self._is_closing
 
     def pause_writing(self) -> None:
-        """The client does not take what is written."""
+        """Tell the application that the write buffer is full."""
         self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        """It does again."""
+        """Tell the application that the write buffer has drained."""
         self._protocol.resume_writing()
 
     # -- TLS ------------------------------------------------------------------------------------------
 
-    def _shake_hands(self) -> None:
+    def _handshake(self) -> None:
         if self.outcome.done():
-            return  # given up by whoever waited for it
+            return  # the listener has given up on this handshake
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -128,49 +133,49 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
             return
         except ssl.SSLError as error:
             self.outcome.set_result(error)
-            self._break_off()
+            self._close_after_error()
             return
         self._flush()
-        self._facts["peercert"] = self._tls.getpeercert()
+        self._tls_info["peercert"] = self._tls.getpeercert()
         self._protocol = self._make_protocol()
         self._protocol.connection_made(self)
         self.outcome.set_result(None)
-        if not self._is_deaf:
+        if not self._input_closed:
             self._read()
 
     def _read(self) -> None:
         chunks = []
         is_broken = False
         try:
-            while self._incoming.pending and not self._is_deaf:
+            while self._incoming.pending and not self._input_closed:
                 chunk = self._tls.read(_RECORD_BYTES)
                 if chunk:
                     chunks.append(chunk)
                 else:
-                    self._is_deaf = True
+                    self._input_closed = True
         except ssl.SSLWantReadError:
-            pass  # the rest of a record is still to come
+            pass  # the rest of the record has not arrived yet
         except ssl.SSLError:
             is_broken = True
-        self._flush()  # OpenSSL answers some records itself
+        self._flush()  # OpenSSL responds to some records itself
         if chunks:
             protocol = cast("asyncio.Protocol", self._protocol)
             protocol.data_received(chunks[0] if len(chunks) == 1 else b"".join(chunks))
         if is_broken:
-            self._break_off()
-        elif self._is_deaf:
-            self._tell_end()
+            self._close_after_error()
+        elif self._input_closed:
+            self._deliver_eof()
 
-    def _tell_end(self) -> None:
-        self._end_waits = self._is_paused
+    def _deliver_eof(self) -> None:
+        self._eof_pending = self._is_paused
         if self._is_closing or self._is_paused:
             return
         if not cast("asyncio.Protocol", self._protocol).eof_received():
             self.close()
 
-    def _break_off(self) -> None:
-        """End a connection that OpenSSL has given up; its alert tells the client why."""
-        self._is_closing = self._is_deaf = True
+    def _close_after_error(self) -> None:
+        """Close the connection after a fatal TLS error, and send OpenSSL's alert first."""
+        self._is_closing = self._input_closed = True
         self._flush()
         self._socket.close()
 
@@ -178,46 +183,47 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         if self._outgoing.pending:
             self._socket.write(self._outgoing.read())
 
-    # -- what the application calls -------------------------------------------------------------------
+    # -- transport methods, called by the application
+    # ---------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Encrypt and send."""
+        """Encrypt and send ``data``."""
         if self._is_closing or not data:
             return
         sent = self._tls.write(data)
-        if sent < len(data):  # one record after the other
+        if sent < len(data):  # a partial write: send the rest record by record
             rest = memoryview(data)
             while sent < len(data):
                 sent += self._tls.write(rest[sent:])
         self._flush()
 
     def can_write_eof(self) -> bool:
-        """Return False: this side is closed by ``close`` only."""
+        """Return False, because the server side cannot be half-closed."""
         return False
 
     def close(self) -> None:
-        """Send everything written, then wait a little for the client to close its side too.
+        """Flush buffered data, then wait briefly for the client to close its side.
 
-        Closing at once would reset the connection if the client is still sending, and it might never see the
-        answer.
+        An immediate close would reset the connection if the client is still sending, and the client
+        might never see the response.
         """
         if self._is_closing:
             return
         self._is_closing = True
-        with suppress(ssl.SSLError):  # the client's own ``close_notify`` is missing
+        with suppress(ssl.SSLError):  # the client has not sent its ``close_notify`` yet
             self._tls.unwrap()
         self._flush()
-        if self._is_deaf:
+        if self._input_closed:
             self._socket.close()
             return
-        self._is_deaf = True
+        self._input_closed = True
         self._socket.resume_reading()
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(self._shutdown_timeout_s, self._socket.close)
 
     def abort(self) -> None:
-        """Close at once."""
-        self._is_closing = self._is_deaf = True
+        """Close the connection immediately and discard buffered data."""
+        self._is_closing = self._input_closed = True
         self._socket.abort()
 
     def is_closing(self) -> bool:
@@ -225,7 +231,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         return self._is_closing or self._socket.is_closing()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Give the connection to another protocol."""
+        """Switch the connection to another application protocol."""
         self._protocol = protocol
 
     def get_protocol(self) -> asyncio.BaseProtocol:
@@ -233,28 +239,28 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         return self._protocol
 
     def pause_reading(self) -> None:
-        """Bring nothing more until ``resume_reading``."""
+        """Stop delivering data until ``resume_reading`` is called."""
         self._is_paused = True
         self._socket.pause_reading()
 
     def resume_reading(self) -> None:
-        """Go on."""
+        """Resume delivering data, including a deferred EOF."""
         self._is_paused = False
         self._socket.resume_reading()
-        if self._end_waits:
-            self._end_waits = False
-            asyncio.get_running_loop().call_soon(self._tell_end)
+        if self._eof_pending:
+            self._eof_pending = False
+            asyncio.get_running_loop().call_soon(self._deliver_eof)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set when ``pause_writing`` and ``resume_writing`` are called, in encrypted bytes."""
+        """Set the watermarks for ``pause_writing`` and ``resume_writing``, in encrypted bytes."""
         self._socket.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
-        """Return how many encrypted bytes the client has not taken."""
+        """Return the number of encrypted bytes that have not been sent yet."""
         return self._socket.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return a fact about TLS, or about the socket."""
-        if name in self._facts:
-            return self._facts[name]
+        """Return information about the TLS session or the underlying socket."""
+        if name in self._tls_info:
+            return self._tls_info[name]
         return self._socket.get_extra_info(name, default)

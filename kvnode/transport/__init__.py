@@ -1,41 +1,43 @@
-"""Communication between nodes: connections are made, kept open, checked and repaired automatically.
+"""Communication between nodes. Connections are opened, monitored and reopened automatically.
 
-The driver says which peers to stay connected with (``set_peers``), passes on messages, requests and
-snapshots, and is called back. Sockets, frames, names and refusals are handled in here; ``DESIGN.md`` beside
-this file describes the wire protocol.
+The driver lists the peers to stay connected to (``set_peers``), submits messages, requests and
+snapshots, and receives callbacks. This package handles sockets, framing, name resolution and
+handshakes. ``DESIGN.md`` describes the wire protocol.
 
-Vocabulary:
+Terms:
 
-- *frame*: a 4-byte length and a msgpack array; its first element is its *kind* (``framing``).
-- *introduction*: the ``HELLO`` frame, both ways (``handshake``), wrapped into a *proof* of the peer secret
-  where there is one (``secret``), inside TLS where there are certificates (``peer_tls``). A connection whose
-  two ends accepted each other is *greeted*.
-- *lane*: what a connection is for. *fast*: heartbeats, votes and replies. *bulk*: entries, requests and
-  answers. *ask*: one request to whatever node is at an address. *snapshot*: one snapshot.
-- *dialler* and *listener*: every node dials every peer, so two nodes share four connections. Raft
-  messages and requests go from the dialler to the listener, answers and acknowledgements back.
-- *stranger*: a connection that has not introduced itself.
+- *frame*: a 4-byte length and a msgpack array whose first element is the frame's *kind* (``framing``).
+- *handshake*: both ends exchange ``HELLO`` frames (``handshake``). With a peer secret, each is wrapped
+  in a *proof* (``secret``). With certificates, all of this runs inside TLS (``peer_tls``). A connection
+  is *greeted* once both ends have accepted each other.
+- *lane*: the purpose of a connection. *fast* carries heartbeats, votes and Raft responses; *bulk*
+  carries entries, requests and their responses; *ask* carries one request to an address; *snapshot*
+  carries one snapshot.
+- *dialer* and *listener*: the two ends of a connection. Every node dials every peer on two lanes, so
+  two nodes share four connections. The dialer sends Raft messages and requests, and the listener sends
+  responses to requests and acknowledgements of snapshot chunks.
+- *stranger*: an accepted connection that has not completed the handshake.
 
 Invariants:
 
-- Heartbeats are never delayed: the fast lane carries no data whose size a client chose (RC-69).
-- Everything is bounded: a frame, an array, nesting, unsent bytes per lane, requests under way,
-  connections, strangers, unfinished snapshots, remembered node ids, look-ups, log lines (RC-67).
-- A slow, dead or hostile peer costs a constant amount of memory and its own connection, nothing else.
-- Raft messages reach the driver only from a peer of the same cluster, or, while this node has no
-  cluster, from one that the driver accepted; and the sender they state is checked.
-- Identity is the node id that the other end states, never its address; addresses are resolved at each
-  dial, and whoever answers must be the node that was looked for (RC-53).
-- With a peer secret nothing is accepted before the other end proved it, not even a refusal that would make
-  this node give up its data; with certificates a node is accepted only if its certificate names its address.
-- Of one incarnation only the newest process is accepted (RC-52, RC-54).
-- Completions are called exactly once, and never from inside the call that asked.
-- What was written to a socket may have arrived, so its error says ``took_effect="unknown"``; "no" is only for
-  what was never written (RC-58).
-- ``send_snapshot`` succeeds only after the peer said, after the end, that all of it is durable.
+- Heartbeats are never delayed by client data, because the fast lane carries none (RC-69).
+- Everything has a limit: frame size, array length, nesting, unsent bytes per lane, pending requests,
+  connections, strangers, unfinished snapshots, tracked node ids, DNS lookups and log lines (RC-67).
+- A slow, dead or hostile peer costs a constant amount of memory and affects only its own connection.
+- The driver receives Raft messages only from its own cluster or, while it has none, from a cluster that
+  it accepts. Each message's sender must match the connection's peer.
+- A peer is identified by its node id, never by its address. Names are resolved on every dial, and the
+  node that responds must be the expected one (RC-53).
+- With a peer secret, nothing is trusted before the proof, not even a rejection that would make this
+  node give up its data. With TLS, a peer's certificate must match its address.
+- Only the newest process of each node id is accepted (RC-52, RC-54).
+- Callbacks are called exactly once, and never from inside the call that registered them.
+- A request that was written to a socket may have arrived, so it fails with ``took_effect="unknown"``.
+  "no" is reserved for requests that were never written (RC-58).
+- ``send_snapshot`` succeeds only after the peer has confirmed that the whole snapshot is durable.
 
-Not done here: persistence of the boot numbers seen (a node that has just started accepts the first one it
-meets); resuming an interrupted snapshot; compression; any decision about membership.
+This package does not persist boot numbers (after a restart it accepts the first one it sees), resume
+interrupted snapshots, compress data or make membership decisions.
 """
 
 from kvnode.transport.handshake import PROTOCOL

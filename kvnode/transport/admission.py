@@ -1,4 +1,4 @@
-"""Rules for accepting a connection; both ends apply them to the other's introduction. Pure."""
+"""Rules for accepting a connection. Each end applies them to the other's ``Hello``. No I/O."""
 
 from __future__ import annotations
 
@@ -23,38 +23,38 @@ def judge(
     removed: bool,
     rolled_back: bool = False,
 ) -> tuple[Refusal, str] | None:
-    """Decide whether two nodes may communicate on ``lane``; ``Boots`` checks boot numbers.
+    """Decide whether two nodes may communicate on ``lane``. Boot numbers are checked by ``Boots``.
 
     Args:
-        ours: How we introduce ourselves now.
-        theirs: What the other side said.
+        ours: This node's current ``Hello``.
+        theirs: The peer's ``Hello``.
         lane: The connection's purpose.
-        expected: The node id that a dialler looks for; empty: anyone. Listeners pass the empty one
-            and ask ``misdirected`` besides.
-        removed: Whether the peer's incarnation is on our list of removed ones.
-        rolled_back: Whether newer data of the peer's incarnation have been seen.
+        expected: The node id that a dialer expects, or empty for any node. A listener passes an empty
+            string and also calls ``misdirected``.
+        removed: Whether the peer's node id was removed from the cluster.
+        rolled_back: Whether the peer has previously been seen with newer data.
 
     Returns:
-        None when they may, else the reason and a sentence for the log.
+        None to accept the peer, otherwise the reason and a message for the log.
     """
     if theirs.protocol < PROTOCOL_OLDEST:
         return Refusal.PROTOCOL, f"protocol {theirs.protocol}, oldest supported {PROTOCOL_OLDEST}"
     if theirs.node_id == ours.node_id:
-        return _judge_own_id(ours, theirs, lane)
+        return _check_own_id(ours, theirs, lane)
     if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
         return Refusal.CLUSTER, _other_cluster(ours, theirs)
     if removed:
-        return Refusal.REMOVED, "this incarnation was removed from the cluster"
+        return Refusal.REMOVED, "this node id was removed from the cluster"
     if rolled_back:
         return Refusal.ROLLED_BACK, (
-            f"newer data of node {theirs.node_id} were seen than boot {theirs.boot} has: an old copy of "
-            f"its volume was brought back, or two processes live on copies of it"
+            f"boot {theirs.boot} of node {theirs.node_id} lacks data that was seen earlier: its "
+            "volume was restored from an old copy, or two processes run on copies of it"
         )
     if expected and theirs.node_id != expected:
-        return Refusal.IDENTITY, f"node {theirs.node_id} lives here, not {expected}"
-    # A node that only asks gets answers, so that it learns why it is not accepted.
+        return Refusal.IDENTITY, f"found node {theirs.node_id}, expected {expected}"
+    # The ask lane skips the level check, so that an outdated node can learn why it cannot join.
     if lane is not Lane.ASK and ours.cluster_id and ours.cluster_id == theirs.cluster_id:
-        return _judge_levels(ours, theirs)
+        return _check_levels(ours, theirs)
     return None
 
 
@@ -68,33 +68,36 @@ def _other_cluster(ours: Hello, theirs: Hello) -> str:
     return f"cluster {theirs.cluster_id}, ours is {ours.cluster_id}"
 
 
-def _judge_levels(ours: Hello, theirs: Hello) -> tuple[Refusal, str] | None:
-    """A member that cannot read what the cluster writes would stop, so nothing is sent to it."""
+def _check_levels(ours: Hello, theirs: Hello) -> tuple[Refusal, str] | None:
+    """Reject the connection if either node is below the cluster's level, because it would have to stop."""
     for older, newer in ((theirs, ours), (ours, theirs)):
         if older.level < newer.cluster_level:
             return Refusal.PROTOCOL, too_old(older.name, older.version, newer.cluster_level)
     return None
 
 
-def _judge_own_id(ours: Hello, theirs: Hello, lane: Lane) -> tuple[Refusal, str] | None:
+def _check_own_id(ours: Hello, theirs: Hello, lane: Lane) -> tuple[Refusal, str] | None:
     if theirs.boot == ours.boot and theirs.address == ours.address:
-        # A node that asks every pod also asks itself; but it must not become its own peer.
+        # A node that queries every pod also reaches itself, but it must not become its own peer.
         return None if lane is Lane.ASK else (Refusal.SELF, "this is the node itself")
     if theirs.boot < ours.boot:
         return Refusal.OLD_BOOT, f"boot {theirs.boot}, this process is boot {ours.boot}"
-    return Refusal.DUPLICATE, f"our own node id at {theirs.address}, boot {theirs.boot}"
+    return (
+        Refusal.DUPLICATE,
+        f"this node's id is also in use at {theirs.address}, boot {theirs.boot}",
+    )
 
 
 def misdirected(ours: Hello, greeting: Greeting) -> tuple[Refusal, str] | None:
-    """For a listener: whether the dialler looked for somebody else."""
+    """Reject an incoming connection if the dialer expected a different node."""
     if is_successor(ours.cluster_id, greeting.hello.cluster_id):
         return None  # ``judge`` rejects it, with a reason that the dialer logs
     if greeting.expected and greeting.expected != ours.node_id:
-        return Refusal.IDENTITY, f"node {ours.node_id} lives here, not {greeting.expected}"
+        return Refusal.IDENTITY, f"found node {ours.node_id}, expected {greeting.expected}"
     return None
 
 
-class _Seen:
+class _LatestBoot:
     __slots__ = ("address", "boot", "open")
 
     def __init__(self, boot: int, address: str) -> None:
@@ -104,54 +107,53 @@ class _Seen:
 
 
 class Boots:
-    """The highest boot number seen of each incarnation (RC-52, RC-54).
+    """Tracks the highest boot number seen for each node id (RC-52, RC-54).
 
-    Kept in memory only; the driver stores what must survive a restart (``rolled_back``). At
-    most ``BOOTS_MAX`` incarnations are remembered; those without an open connection go first.
+    This state is in memory only; the driver persists what must survive a restart (``is_rolled_back``).
+    At most ``BOOTS_MAX`` ids are tracked, and those without an open connection are evicted first.
     """
 
     __slots__ = ("_seen",)
 
     def __init__(self) -> None:
-        """Start without any."""
-        self._seen: OrderedDict[NodeId, _Seen] = OrderedDict()
+        self._seen: OrderedDict[NodeId, _LatestBoot] = OrderedDict()
 
     def enter(self, hello: Hello) -> tuple[Refusal, str] | None:
-        """Admit one connection of ``hello``, or say why not. Every admission needs one ``leave``."""
+        """Register a connection, or return the reason to reject it. Each success needs one ``leave``."""
         seen = self._seen.get(hello.node_id)
         if seen is None:
-            self._make_room()
-            seen = self._seen[hello.node_id] = _Seen(hello.boot, hello.address)
+            self._evict_if_full()
+            seen = self._seen[hello.node_id] = _LatestBoot(hello.boot, hello.address)
         elif hello.boot < seen.boot:
             return Refusal.OLD_BOOT, f"boot {hello.boot}, seen boot {seen.boot}"
         elif hello.boot > seen.boot:
-            seen = self._seen[hello.node_id] = _Seen(hello.boot, hello.address)
+            seen = self._seen[hello.node_id] = _LatestBoot(hello.boot, hello.address)
         elif hello.address != seen.address:
             if seen.open:
-                return Refusal.DUPLICATE, f"boot {hello.boot} also lives at {seen.address}"
+                return Refusal.DUPLICATE, f"boot {hello.boot} is also running at {seen.address}"
             seen.address = hello.address
         self._seen.move_to_end(hello.node_id)
         seen.open += 1
         return None
 
     def update(self, hello: Hello) -> None:
-        """An admitted node introduced itself again: it may have a new address."""
+        """Update the address of an accepted node that sent a new ``Hello``."""
         seen = self._seen.get(hello.node_id)
         if seen is not None and seen.boot == hello.boot:
             seen.address = hello.address
 
     def leave(self, hello: Hello) -> None:
-        """One admitted connection of ``hello`` is gone."""
+        """Unregister a connection that ``enter`` accepted."""
         seen = self._seen.get(hello.node_id)
         if seen is not None and seen.boot == hello.boot and seen.open:
             seen.open -= 1
 
     def is_outdated(self, hello: Hello) -> bool:
-        """Whether a newer process of the same incarnation was admitted."""
+        """Whether a newer process with the same node id has been accepted."""
         seen = self._seen.get(hello.node_id)
         return seen is not None and hello.boot < seen.boot
 
-    def _make_room(self) -> None:
+    def _evict_if_full(self) -> None:
         if len(self._seen) < BOOTS_MAX:
             return
         oldest = next((i for i, seen in self._seen.items() if not seen.open), None)

@@ -1,11 +1,12 @@
-"""Raft messages and errors as plain arrays, and back, with every field checked. Pure.
+"""Encodes Raft messages and errors as plain arrays, and decodes them with full validation. No I/O.
 
-A message is ``(tag, *fields)`` with the fields in the order of ``kvnode.raft.messages``; entries and
-log ids are named tuples and pack as arrays without being copied. Decoding validates: the result has the
-types, ranges and continuity that the core asserts, otherwise a ``RemoteProtocolError`` is raised.
-Fields added in a later version go to the end of a message, under a new tag.
+A message is ``(tag, *fields)``, with the fields in the order of ``kvnode.raft.messages``. Entries and
+log ids are named tuples, which msgpack packs as arrays without a copy. Decoding checks the types,
+ranges and contiguity that the core relies on, and raises ``RemoteProtocolError`` otherwise. To add a
+field to a message, append it and assign a new tag.
 
-``AppendEntries`` is the hot path: about 0.25 µs per entry here, besides msgpack's own 0.06 µs.
+``AppendEntries`` is the hot path. Decoding takes about 0.25 µs per entry, in addition to 0.06 µs in
+msgpack.
 """
 
 from __future__ import annotations
@@ -67,29 +68,29 @@ TAGS: Final[dict[type, int]] = {
     Lease: 11,
     LeaseReply: 12,
 }
-"""On the wire: never reuse a number."""
+"""The tags are part of the wire format, so never reuse one."""
 
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 def encode_message(message: Message) -> tuple[Any, ...]:
-    """Return the message as a tuple that msgpack can pack. Cheap: entries are not touched."""
+    """Return the message as a tuple for msgpack. Entries are not copied."""
     if type(message) is InstallSnapshot:
         return (TAGS[InstallSnapshot], *message[:3], *encode_meta(message.meta))
     return (TAGS[type(message)], *message)
 
 
 def decode_message(raw: Any) -> Message:
-    """Inverse of ``encode_message`` on what msgpack (arrays as tuples) gives back.
+    """Decode the output of ``encode_message``, as unpacked by msgpack with arrays as tuples.
 
     Raises:
-        RemoteProtocolError: Unknown tag, wrong number or type of fields, a number outside
-            ``[0, 2**63)``, or entries that do not follow ``prev``.
+        RemoteProtocolError: The tag is unknown, the fields have the wrong count or types, a number is
+            outside ``[0, 2**63)``, or the entries do not follow ``prev``.
     """
     try:
         tag = raw[0]
         if type(tag) is not int:
-            raise RemoteProtocolError("a message starts with its tag")
+            raise RemoteProtocolError("a message must start with its tag")
         return _DECODERS[tag](raw)
     except (KeyError, IndexError, TypeError, ValueError) as error:
         raise RemoteProtocolError(f"malformed message: {error!r:.200}") from error
@@ -100,7 +101,7 @@ def _append_entries(raw: Any) -> AppendEntries:
     term = _natural(term)
     prev = _log_id(prev)
     if type(rows) is not tuple:
-        raise RemoteProtocolError("entries are an array")
+        raise RemoteProtocolError("entries must be an array")
     entries = _entries(rows, prev, term) if rows else ()
     return AppendEntries(
         _node_id(sender), _node_id(to), Term(term), prev, entries, Index(_natural(commit_index))
@@ -108,8 +109,10 @@ def _append_entries(raw: Any) -> AppendEntries:
 
 
 def _entries(rows: tuple[Any, ...], prev: LogId, term_max: int) -> tuple[Entry, ...]:
-    """The hot loop. Index and term are replaced by ints that we counted or checked ourselves, so
-    that a value which only compares equal (``True``, ``1.0``) never enters the log.
+    """Decode and validate entries. This is the hot loop.
+
+    Each index and term is replaced by a computed or type-checked int, so a value that merely compares
+    equal (``True``, ``1.0``) never enters the log.
     """
     entries: list[Entry] = []
     append = entries.append
@@ -117,14 +120,14 @@ def _entries(rows: tuple[Any, ...], prev: LogId, term_max: int) -> tuple[Entry, 
     kinds, membership = _KINDS, int(EntryKind.MEMBERSHIP)
     index, term = int(prev.index), int(prev.term)
     if prev.index + len(rows) >= INT_LIMIT:
-        raise RemoteProtocolError("entries run beyond the last index")
+        raise RemoteProtocolError("entries exceed the maximum index")
     for row in rows:
         got_index, got_term, kind, data = row
         index += 1
         if got_index != index or type(data) is not bytes:
-            raise RemoteProtocolError(f"entry {index} is missing, or its data are no bytes")
+            raise RemoteProtocolError(f"entry {index} is missing, or its data is not bytes")
         if got_term != term:
-            # Terms never fall along a log, and none is above its leader's (Raft §5.4.2, fig. 2).
+            # Terms never decrease along a log and never exceed the leader's (Raft §5.4.2, fig. 2).
             if type(got_term) is not int or not term < got_term <= term_max:
                 raise RemoteProtocolError(f"entry {index} has an impossible term")
             term = got_term
@@ -143,15 +146,15 @@ def _install_snapshot(raw: Any) -> InstallSnapshot:
 
 
 def encode_meta(meta: SnapshotMeta) -> tuple[int, int, bytes]:
-    """A snapshot's position and membership as plain data."""
+    """Encode a snapshot's position and membership as plain data."""
     return (meta.last.index, meta.last.term, meta.membership.encode())
 
 
 def decode_meta(raw: tuple[Any, ...]) -> SnapshotMeta:
-    """Inverse of ``encode_meta``.
+    """Decode the output of ``encode_meta``.
 
     Raises:
-        RemoteProtocolError: It is none.
+        RemoteProtocolError: The data is malformed.
     """
     try:
         index, term, membership = raw
@@ -164,22 +167,22 @@ def decode_meta(raw: tuple[Any, ...]) -> SnapshotMeta:
 
 def _membership(data: Any) -> Membership:
     if type(data) is not bytes or len(data) > MEMBERSHIP_BYTES_MAX:
-        raise RemoteProtocolError("a membership is a bounded number of bytes")
+        raise RemoteProtocolError("the membership is not bytes or is too large")
     try:
         return Membership.decode(data)
     except (ValueError, RecursionError) as error:
-        raise RemoteProtocolError(f"no membership: {error}") from error
+        raise RemoteProtocolError(f"malformed membership: {error}") from error
 
 
 def _natural(value: Any) -> int:
     if type(value) is not int or not 0 <= value < INT_LIMIT:
-        raise RemoteProtocolError(f"no number in [0, 2**63): {value!r:.50}")
+        raise RemoteProtocolError(f"not an integer in [0, 2**63): {value!r:.50}")
     return value
 
 
 def _flag(value: Any) -> bool:
     if type(value) is not bool:
-        raise RemoteProtocolError(f"neither true nor false: {value!r:.50}")
+        raise RemoteProtocolError(f"not a boolean: {value!r:.50}")
     return value
 
 
@@ -190,7 +193,7 @@ def _log_id(value: Any) -> LogId:
 
 def _node_id(value: Any) -> Any:
     if type(value) is not str or not 0 < len(value) <= NODE_ID_LEN_MAX:
-        raise RemoteProtocolError(f"no node id: {value!r:.50}")
+        raise RemoteProtocolError(f"invalid node id: {value!r:.50}")
     return value
 
 
@@ -202,11 +205,11 @@ _CHECKS: Final[dict[Any, Callable[[Any], Any]]] = {
     bool: _flag,
     LogId: _log_id,
 }
-"""By the type of a field."""
+"""The validator for each field type."""
 
 
 def _decoder(kind: Any) -> Callable[[Any], Message]:
-    """Return what decodes a message whose fields are independent of each other."""
+    """Build the decoder for a message type whose fields can be validated independently."""
     checks = [_CHECKS[hint] for hint in get_type_hints(kind).values()]
     size = 1 + len(checks)
     numbered = list(enumerate(checks, 1))
@@ -215,7 +218,7 @@ def _decoder(kind: Any) -> Callable[[Any], Message]:
     def decode(raw: Any) -> Message:
         if len(raw) != size:
             raise RemoteProtocolError(f"a message with {len(raw)} fields instead of {size}")
-        # As above: half the time of ``kind(...)``.
+        # ``tuple.__new__`` takes half the time of ``kind(...)``.
         message: Message = make(kind, [check(raw[at]) for at, check in numbered])
         return message
 
@@ -258,18 +261,18 @@ _REFUSALS: Final[dict[str, type[KvnodeError]]] = {
 
 
 def encode_error(error: KvnodeError) -> tuple[str, str, str, NodeId | str]:
-    """``(class name, message, took_effect or "", leader_id or "")``."""
+    """Encode an error as ``(class name, message, took_effect or "", leader_id or "")``."""
     took_effect = error.took_effect if isinstance(error, NotNow) else ""
     leader_id = error.leader_id or "" if isinstance(error, NotLeader) else ""
     return (type(error).__name__, str(error)[:TEXT_LEN_MAX], took_effect, leader_id)
 
 
 def decode_error(raw: tuple[Any, ...]) -> KvnodeError:
-    """Rebuild the error that a peer answered.
+    """Rebuild an error from a peer's response.
 
-    A class that is unknown here, or that says that *the peer* must stop, becomes ``PeerUnreachable``: a
-    broken disk of the peer must never look like one of this node. Its effect is unknown unless the peer
-    said "no".
+    An unknown class, or one that means that *the peer* must stop, becomes ``PeerUnreachable``, so that
+    a peer's disk failure is never mistaken for a local one. The outcome is unknown unless the peer
+    reported "no".
 
     Raises:
         RemoteProtocolError: The fields have the wrong types.

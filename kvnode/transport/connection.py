@@ -1,7 +1,7 @@
-"""One TCP connection: frames, the introduction, pings, and a bounded write buffer.
+"""One peer connection: framing, the handshake, pings and a limited write buffer.
 
-An ``asyncio.Protocol``, because the hot path must not pay for a task or a queue per message. It knows
-which node is at the other end and on which lane; ``Hub`` handles the content of the frames.
+It is an ``asyncio.Protocol``, so that the hot path needs no task or queue per message. The connection
+tracks its peer and its lane, and passes the contents of frames to its ``Hub``.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from kvnode.transport.settings import TransportSettings
 
 
 class Hub(Protocol):
-    """What a connection needs from the transport that owns it. Every call may close the connection."""
+    """The interface of the transport that owns a connection. Any call may close the connection."""
 
     hello: Hello
     settings: TransportSettings
@@ -60,44 +60,46 @@ class Hub(Protocol):
     reports: Reports
 
     def opened(self, connection: Connection) -> None:
-        """The TCP connection exists; nothing is known about the other end."""
+        """Handle a new TCP connection, whose peer is still unknown."""
         ...
 
     def greet(self, connection: Connection, greeting: Greeting) -> tuple[Refusal, str] | None:
-        """Judge an introduction; None admits it. Also called when it changes later."""
+        """Check a peer's first or updated ``Hello``. Return None to accept it, or the reason to reject
+        it.
+        """
         ...
 
     def greeted(self, connection: Connection) -> None:
-        """Both ends accepted each other; ``connection.peer`` is set."""
+        """Handle a completed handshake. ``connection.peer`` is set."""
         ...
 
     def refused(self, connection: Connection, refused: Refused, *, proven: bool) -> None:
-        """The other end refused us; the connection closes.
+        """Handle a rejection by the peer. The connection is closed afterwards.
 
-        ``proven``: it proved the peer secret before, or no proof was asked for.
+        ``proven`` is True if the peer has proved the peer secret or no proof was required.
         """
         ...
 
     def raft_frame(self, connection: Connection, frame: tuple[Any, ...]) -> None:
-        """Raft messages arrived, undecoded.
+        """Handle a frame of undecoded Raft messages.
 
         Raises:
-            RemoteProtocolError: They are malformed.
+            RemoteProtocolError: The messages are malformed.
         """
         ...
 
     def requested(
         self, connection: Connection, method: str, payload: Any, answer: Responder
     ) -> None:
-        """A request arrived."""
+        """Handle a request from the peer."""
         ...
 
     def snapshot_offered(self, connection: Connection, frame: tuple[Any, ...]) -> SnapshotEnd:
-        """A peer opens a snapshot stream; returns what takes its frames."""
+        """Handle the start of a snapshot stream, and return the receiver for its frames."""
         ...
 
     def lost(self, connection: Connection) -> None:
-        """The connection is gone. Called exactly once after ``opened``."""
+        """Handle a closed connection. Called exactly once after ``opened``."""
         ...
 
 
@@ -105,28 +107,30 @@ class SnapshotEnd(Protocol):
     """One end of a snapshot stream, see ``snapshot_stream``."""
 
     def on_frame(self, frame: tuple[Any, ...]) -> None:
-        """A snapshot frame arrived.
+        """Handle a frame of the snapshot stream.
 
         Raises:
-            RemoteProtocolError: It does not belong here.
+            RemoteProtocolError: The frame is unexpected.
         """
         ...
 
     def on_lost(self) -> None:
-        """The connection is gone. Called exactly once."""
+        """Handle the loss of the connection. Called exactly once."""
         ...
 
 
 class Connection(asyncio.Protocol):
-    """One end of a connection. The dialler knows its lane, the listener learns it."""
+    """One end of a peer connection. The dialer chooses the lane, and the listener learns it from
+    ``HELLO``.
+    """
 
     def __init__(self, hub: Hub, lane: Lane | None = None, expected: str = "") -> None:
-        """Make an end.
+        """Create an end that is not connected yet.
 
         Args:
-            hub: The owner.
-            lane: What a dialled connection is for; None on the listener's side.
-            expected: Node id that a dialler looks for; empty: anyone.
+            hub: The transport that owns the connection.
+            lane: The purpose of an outgoing connection, or None for an incoming one.
+            expected: The node id that a dialer expects, or empty for any node.
         """
         self.hub = hub
         self.dialed = lane is not None
@@ -135,26 +139,26 @@ class Connection(asyncio.Protocol):
         self.peer: Hello | None = None
         self.counters: PeerCounters | None = None
         self.host = "?"
-        """The other end's IP, for log lines only."""
+        """The peer's IP address, for logging only."""
         self.deadline = float("inf")
-        """When a connection without introduction, or one that is closing, is aborted."""
+        """When to abort the connection if its handshake or its close has not finished."""
         self.outcome: asyncio.Future[Hello | KvnodeError] = hub.loop.create_future()
-        """For diallers: the peer's introduction, or why there will be none."""
+        """For dialers: resolves to the peer's ``Hello``, or to the handshake error."""
         self.closed: asyncio.Future[str] = hub.loop.create_future()
-        """Resolved with the reason once the connection is gone."""
+        """Resolves to the reason once the connection is closed."""
         self._ended = False
         self.asked = PendingRequests()
         self.serving = 0
         self.snapshot: SnapshotEnd | None = None
         self.dropping = False
-        """The write buffer is full and the driver was told; reset when something goes out again."""
+        """The write buffer is full and the driver was notified. Reset by the next successful send."""
         self.reason = _LOST
         self._is_tls = False
-        self._told: Hello | None = None
+        self._sent_hello: Hello | None = None
         self._transport: asyncio.Transport | None = None
         self._decoder = FrameDecoder(framing.STRANGER_BYTES_MAX)
         self._secret: SecretExchange
-        """Made when the connection stands."""
+        """Created in ``connection_made``."""
         self._queue: list[bytes] = []
         self._queued_bytes = 0
         self._heard = True
@@ -162,17 +166,17 @@ class Connection(asyncio.Protocol):
         self._ping_sent_at: float | None = None
         self._buffer_seen = 0
 
-    # --- life -------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Introduce ourselves if we dialled; else wait to be addressed."""
+        """Start the handshake on an outgoing connection. On an incoming one, wait for the peer."""
         # Always a TCP transport here; uvloop's does not inherit from asyncio.Transport.
         transport = cast(asyncio.Transport, transport)
         self._transport = transport
         tls = transport.get_extra_info("ssl_object")
         self._is_tls = tls is not None
-        # The client's Finished message: a code over the whole handshake, under a key of this very
-        # connection, in TLS 1.3 as well. Sessions are not resumed, so it is no older one's.
+        # The channel binding is the client's Finished message: a MAC over the whole handshake under a
+        # key of this connection, also in TLS 1.3. Sessions are not resumed, so it is unique.
         channel = b"" if tls is None else tls.get_channel_binding("tls-unique") or b""
         self._secret = SecretExchange(self.hub.secrets, dialed=self.dialed, channel=channel)
         peer_name = transport.get_extra_info("peername")
@@ -185,7 +189,7 @@ class Connection(asyncio.Protocol):
             return
         challenge = self._secret.challenge()
         if challenge is None:
-            self._introduce()
+            self._send_hello()
         else:
             self._write(challenge)
 
@@ -200,7 +204,7 @@ class Connection(asyncio.Protocol):
         self._queued_bytes = 0
         if not self.outcome.done():
             if self._is_tls and self.reason == _LOST and (exc is None or isinstance(exc, SSLError)):
-                reason = _LOST_TLS  # with TLS 1.3 this is how a refused certificate shows
+                reason = _LOST_TLS  # this is how TLS 1.3 shows a rejected client certificate
             self.outcome.set_result(PeerUnreachable(reason, took_effect="no"))
         if not self.closed.done():
             self.closed.set_result(reason)
@@ -211,42 +215,42 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether anything may be written."""
+        """Whether the connection can be written to."""
         return self._transport is not None and not self._transport.is_closing()
 
     @property
     def certificate(self) -> Mapping[str, Any] | None:
-        """The certificate that the other end showed; None or empty: none, or no TLS."""
+        """The peer's certificate. None or empty if it presented none or the connection has no TLS."""
         return None if self._transport is None else self._transport.get_extra_info("peercert")
 
     @property
     def is_greeted(self) -> bool:
-        """Whether both ends know and accept each other."""
+        """Whether the handshake is complete and the connection is still open."""
         return self.peer is not None and self.is_open
 
     def close(self, reason: str) -> None:
-        """Close once everything written has been sent. Idempotent."""
+        """Close the connection after sending all buffered data. Idempotent."""
         if self._transport is not None and not self._transport.is_closing():
             self._flush()
             self.reason = reason
-            # A peer that does not read cannot keep us from closing.
+            # A peer that does not read must not keep the connection open.
             self.deadline = self.hub.loop.time() + self.hub.settings.greet_timeout_s
             self._transport.close()
 
     def abort(self, reason: str) -> None:
-        """Close at once; what was not sent is lost. Idempotent."""
+        """Close the connection immediately and discard buffered data. Idempotent."""
         if self._transport is not None:
             self.reason = reason
-            # uvloop forgets connection_lost for a transport whose create_connection was cancelled, and
-            # then it neither says that it is closing nor can be written to: it is not asked any more.
+            # uvloop does not call connection_lost if create_connection was canceled. Such a transport
+            # is unwritable but does not report that it is closing, so drop the reference to it.
             transport, self._transport = self._transport, None
             transport.abort()
             self.hub.loop.call_soon(self.connection_lost, None)
 
-    # --- in ---------------------------------------------------------------------------------------
+    # --- receiving --------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        """Split into frames and handle each."""
+        """Split the data into frames and handle each one."""
         self._heard = True
         if self.counters is not None:
             self.counters.bytes_in += len(data)
@@ -258,36 +262,36 @@ class Connection(asyncio.Protocol):
                 if self.peer is not None:
                     self._on_frame(unpack_frame(body))
                 else:
-                    self._on_introduction(unpack_hello_frame(body))
+                    self._on_handshake_frame(unpack_hello_frame(body))
                 if not self.is_open:
                     return
         except RemoteProtocolError as error:
             foreign = self.peer is None and data[:2] == _TLS_RECORD
             violation = RemoteProtocolError(SPEAKS_TLS) if foreign else error
             self.hub.reports.protocol_violated(self.node_id or self.host, violation)
-            self.abort(f"protocol violated: {violation}")
+            self.abort(f"protocol violation: {violation}")
 
     def eof_received(self) -> bool:
-        """The other end closed: close as well."""
+        """Close the connection when the peer closes its side."""
         return False
 
     def pause_writing(self) -> None:
-        """The peer does not read its answers: do not read its requests either (RC-67)."""
+        """Stop reading requests while the peer is not reading its responses (RC-67)."""
         if not self.dialed and self._transport is not None:
             self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """The peer reads its answers again."""
+        """Resume reading requests once the write buffer has drained."""
         if not self.dialed and self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 
-    def _on_introduction(self, frame: tuple[Any, ...]) -> None:
-        """A frame before the other end is known; ``secret`` describes the order of frames."""
+    def _on_handshake_frame(self, frame: tuple[Any, ...]) -> None:
+        """Handle a handshake frame. ``secret`` describes their order."""
         try:
             if frame[0] == framing.CHALLENGE:
                 challenge = self._secret.on_challenge(frame)
                 if challenge is None:
-                    self._introduce()
+                    self._send_hello()
                 else:
                     self._write(challenge)
                 return
@@ -306,13 +310,13 @@ class Connection(asyncio.Protocol):
         if not self.dialed:
             self.lane = greeting.lane
         elif greeting.lane is not self.lane:
-            raise RemoteProtocolError("the answer is for another lane")
+            raise RemoteProtocolError("the peer responded for a different lane")
         refusal = self.hub.greet(self, greeting)
         if refusal is not None:
             self.refuse(*refusal)
             return
-        if not self.dialed or self._told != self.hub.hello:
-            self._introduce()  # for a dialler: again, what it said while it dialled is outdated
+        if not self.dialed or self._sent_hello != self.hub.hello:
+            self._send_hello()  # a dialer resends a Hello that changed while it was dialing
         self.peer = greeting.hello
         self._decoder.frame_bytes_max = self.hub.settings.frame_bytes_max
         if not self.outcome.done():
@@ -333,11 +337,11 @@ class Connection(asyncio.Protocol):
         if kind == framing.RAFT and not self.dialed and self.lane in _RAFT_LANES:
             self.hub.raft_frame(self, frame)
         elif kind == framing.ANSWER and self.dialed:
-            _, request_id, payload = _exactly(frame, 3)
+            _, request_id, payload = _check_length(frame, 3)
             framing.check_plain(payload)
             self.asked.answer(request_id, payload, None)
         elif kind == framing.FAILURE and self.dialed:
-            _, request_id, *error = _exactly(frame, 6)
+            _, request_id, *error = _check_length(frame, 6)
             self.asked.answer(request_id, None, decode_error(tuple(error)))
         elif kind == framing.REQUEST and not self.dialed and self.lane in _REQUEST_LANES:
             self._on_request(frame)
@@ -355,15 +359,16 @@ class Connection(asyncio.Protocol):
             raise RemoteProtocolError(f"frame of kind {kind!r:.20} on lane {self.lane!r}")
 
     def _on_request(self, frame: tuple[Any, ...]) -> None:
-        _, request_id, method, payload = _exactly(frame, 4)
+        _, request_id, method, payload = _check_length(frame, 4)
         if type(request_id) is not int or type(method) is not str or len(method) > 64:
             raise RemoteProtocolError("malformed request")
         framing.check_plain(payload)
         self.serving += 1
-        answer = Responder(request_id, self._answer)
+        answer = Responder(request_id, self._respond)
         if self.serving > self.hub.settings.requests_max:
-            # Not a violation: the peer may have given up on requests that the driver still holds.
-            answer.fail(Overloaded("too many requests of one peer are under way"))
+            # Not a protocol violation: the peer may have timed out on requests that the driver still
+            # holds.
+            answer.fail(Overloaded("too many pending requests from one peer"))
         else:
             self.hub.requested(self, method, payload, answer)
 
@@ -374,7 +379,7 @@ class Connection(asyncio.Protocol):
 
     def _on_new_hello(self, frame: tuple[Any, ...]) -> None:
         greeting = parse_hello(frame)
-        assert self.peer is not None, "only greeted connections get here"
+        assert self.peer is not None, "the handshake is not complete"
         if greeting.hello.node_id != self.peer.node_id or greeting.hello.boot != self.peer.boot:
             raise RemoteProtocolError("the peer changed its identity")
         refusal = self.hub.greet(self, greeting)
@@ -392,16 +397,16 @@ class Connection(asyncio.Protocol):
         else:
             self.snapshot.on_frame(frame)
 
-    # --- out --------------------------------------------------------------------------------------
+    # --- sending ----------------------------------------------------------------------------------
 
     def write_buffer_size(self) -> int:
-        """Bytes that have not left this process yet."""
+        """Return the number of bytes that are buffered in this process."""
         if self._transport is None:
             return 0
         return self._transport.get_write_buffer_size() + self._queued_bytes
 
     def send(self, frame: bytes) -> None:
-        """Write a packed frame now, after whatever is queued. Nothing when closed."""
+        """Write a packed frame now, after any queued frames. Does nothing if the connection is closed."""
         if self._queue:
             self._queue.append(frame)
             self._flush()
@@ -409,28 +414,28 @@ class Connection(asyncio.Protocol):
             self._write(frame)
 
     def send_soon(self, frame: bytes) -> None:
-        """Write a packed frame at the end of this loop turn, together with others."""
+        """Queue a packed frame, to be written together with others in the next event-loop iteration."""
         if not self._queue:
             self.hub.loop.call_soon(self._flush)
         self._queue.append(frame)
         self._queued_bytes += len(frame)
 
     def refuse(self, refusal: Refusal, text: str) -> None:
-        """Send a refusal with its reason, and close."""
+        """Send a ``REFUSED`` frame with the reason, and close the connection."""
         frame = pack_frame(refused_frame(refusal, text, self.hub.hello))
-        self._write(frame if self.dialed else self._vouched(frame))
+        self._write(frame if self.dialed else self._with_proof(frame))
         self.close(f"refused: {text}")
 
     def reintroduce(self) -> None:
-        """Our own introduction changed: send it again."""
+        """Send this node's ``Hello`` again after it has changed."""
         self._flush()
-        self._introduce()
+        self._send_hello()
 
     def request(self, method: str, payload: Any, deadline: float, done: Any) -> None:
-        """Send a request. ``done`` is called exactly once unless this raises.
+        """Send a request. ``done`` is called exactly once, unless this method raises.
 
         Raises:
-            LocalProtocolError: The payload cannot be sent; nothing was.
+            LocalProtocolError: The payload cannot be encoded. Nothing was sent.
         """
         request_id = self.asked.add(deadline, done)
         try:
@@ -442,21 +447,21 @@ class Connection(asyncio.Protocol):
             raise
         self.send_soon(frame)
 
-    def _introduce(self) -> None:
-        assert self.lane is not None, "known from dialling, or from the other end's introduction"
-        self._told = self.hub.hello
-        frame = pack_frame(hello_frame(self._told, self.lane, self.expected))
-        self._write(self._vouched(frame))
+    def _send_hello(self) -> None:
+        assert self.lane is not None, "the lane must be known before HELLO is sent"
+        self._sent_hello = self.hub.hello
+        frame = pack_frame(hello_frame(self._sent_hello, self.lane, self.expected))
+        self._write(self._with_proof(frame))
 
-    def _vouched(self, frame: bytes) -> bytes:
+    def _with_proof(self, frame: bytes) -> bytes:
         return frame if self.peer is not None else self._secret.vouch(frame)
 
-    def _answer(self, request_id: int, value: Any, error: KvnodeError | None) -> None:
+    def _respond(self, request_id: int, value: Any, error: KvnodeError | None) -> None:
         self.serving -= 1
         if not self.is_open:
             return
         if self.write_buffer_size() > 2 * self.hub.settings.bulk_bytes_max:
-            self.abort("the peer does not read its answers")
+            self.abort("the peer is not reading its responses")
             return
         if error is None:
             try:
@@ -466,14 +471,14 @@ class Connection(asyncio.Protocol):
                     )
                 )
             except LocalProtocolError as broken:
-                # The peer must not wait until its deadline because this answer cannot be sent.
-                error = PeerUnreachable(f"the answer {broken}", took_effect="unknown")
+                # Send an error instead, so that the peer does not wait until its deadline.
+                error = PeerUnreachable(f"the response {broken}", took_effect="unknown")
         if error is not None:
             self.send_soon(pack_frame((framing.FAILURE, request_id, *encode_error(error))))
 
     def _flush(self) -> None:
         if not self._queue or not self.is_open:
-            return  # not marked as written: connection_lost says that nothing of it left
+            return  # not marked as written, so connection_lost reports that nothing was sent
         data = self._queue[0] if len(self._queue) == 1 else b"".join(self._queue)
         count = len(self._queue)
         self._queue.clear()
@@ -492,7 +497,9 @@ class Connection(asyncio.Protocol):
     # --- liveness ---------------------------------------------------------------------------------
 
     def check_alive(self) -> None:
-        """Called once per ping interval: send a ping if we dialled, and close when the peer is silent."""
+        """Send a ping if this is the dialer, and abort if the peer is silent. Called once per ping
+        interval.
+        """
         settings = self.hub.settings
         size = self.write_buffer_size()
         if self._heard or size < self._buffer_seen:
@@ -501,24 +508,24 @@ class Connection(asyncio.Protocol):
             self._silent += 1
         self._heard = False
         self._buffer_seen = size
-        patient = self.lane in {Lane.BULK, Lane.SNAPSHOT}
-        limit = settings.bulk_silent_pings_max if patient else settings.silent_pings_max
+        is_bulk = self.lane in {Lane.BULK, Lane.SNAPSHOT}
+        limit = settings.bulk_silent_pings_max if is_bulk else settings.silent_pings_max
         if self._silent > limit:
             self.abort(f"silent for {self._silent} ping intervals")
         elif self.dialed and self._ping_sent_at is None:
-            self._ping_sent_at = monotonic()  # uvloop's clock stands still within a turn
+            self._ping_sent_at = monotonic()  # uvloop's clock is frozen within an iteration
             self._write(_PING)
 
     @property
     def node_id(self) -> NodeId | None:
-        """Who is at the other end, once known."""
+        """The peer's node id, or None before the handshake."""
         return None if self.peer is None else self.peer.node_id
 
 
 _LOST = "connection lost"
 _LOST_TLS = (
-    "it ended the connection right after the TLS handshake: its log says why it refused our "
-    "certificate"
+    "the peer closed the connection right after the TLS handshake; see its log for why it "
+    "rejected this node's certificate"
 )
 _TLS_RECORD = b"\x16\x03"
 _PING = pack_frame((framing.PING,))
@@ -527,7 +534,7 @@ _RAFT_LANES = frozenset({Lane.FAST, Lane.BULK})
 _REQUEST_LANES = frozenset({Lane.BULK, Lane.ASK})
 
 
-def _exactly(frame: tuple[Any, ...], length: int) -> tuple[Any, ...]:
+def _check_length(frame: tuple[Any, ...], length: int) -> tuple[Any, ...]:
     if len(frame) != length:
         raise RemoteProtocolError(f"frame of kind {frame[0]} with {len(frame)} fields")
     return frame

@@ -1,7 +1,7 @@
-"""Connects to nodes: tries all possible addresses of a node in parallel until one answers as that node.
+"""Connects to a node by trying all its candidate addresses in parallel.
 
-Names are resolved again for each attempt, and the node that answers must be the expected one: addresses move
-between nodes (RC-53).
+Addresses move between nodes, so names are resolved on every attempt and the node that responds must be
+the expected one (RC-53).
 """
 
 from __future__ import annotations
@@ -18,34 +18,34 @@ from kvnode.transport.peer_tls import PeerTls, why_not
 from kvnode.transport.resolve import Resolve
 
 IPS_MAX = 4
-"""IP addresses of one name that are tried, one after the other."""
+"""Maximum number of IP addresses tried per name, one after another."""
 
 
 class Dialer:
-    """Connects a transport with other nodes."""
+    """Opens outgoing connections for a transport."""
 
     def __init__(self, hub: Hub, resolve: Resolve, tls: PeerTls | None) -> None:
-        """Make no connection yet.
+        """Store the dependencies.
 
         Args:
-            hub: The transport, which every connection made here reports to.
-            resolve: Resolves names.
-            tls: Certificates; None: plain connections.
+            hub: The transport that owns the new connections.
+            resolve: Resolves host names.
+            tls: The TLS configuration, or None for plaintext connections.
         """
         self._hub = hub
         self._resolve = resolve
         self._tls = tls
 
     async def dial(self, candidates: list[Address], lane: Lane, expected: str) -> Connection:
-        """Connect and get introduced; the first candidate that answers as it should wins.
+        """Return the first connection that completes the handshake with the expected node.
 
         Args:
-            candidates: Where the node may be.
-            lane: What the connection is for.
-            expected: The node's id; empty: any node.
+            candidates: The addresses to try.
+            lane: The connection's purpose.
+            expected: The node's id, or empty for any node.
 
         Raises:
-            PeerUnreachable: None did; the message has the reasons. ``took_effect`` is "no".
+            PeerUnreachable: All candidates failed; the message lists why. ``took_effect`` is "no".
         """
         if not candidates:
             raise PeerUnreachable("no address is known", took_effect="no")
@@ -68,10 +68,10 @@ class Dialer:
                     elif winner is None:
                         winner = result
                     else:
-                        result.close("another address answered first")
+                        result.close("another address responded first")
         except asyncio.CancelledError:
             if winner is not None:
-                winner.abort("no longer wanted")
+                winner.abort("no longer needed")
             raise
         finally:
             for task in pending:
@@ -89,9 +89,9 @@ class Dialer:
         deadline: float,
         done: Done[tuple[Hello, Any]],
     ) -> None:
-        """Send one request to whatever node is at an address, on a connection of its own.
+        """Send one request to the node at ``address``, on a dedicated connection.
 
-        ``done`` is called exactly once, at the latest at ``deadline``.
+        ``done`` is called exactly once, no later than ``deadline``.
         """
         connection: Connection | None = None
         error: KvnodeError
@@ -112,7 +112,7 @@ class Dialer:
                 return
             error = problem
         except TimeoutError:
-            error = Timeout(f"{address} was not reached in time", took_effect="no")
+            error = Timeout(f"timed out connecting to {address}", took_effect="no")
         except KvnodeError as failure:
             error = failure
         except asyncio.CancelledError:
@@ -126,12 +126,14 @@ class Dialer:
     async def _try_address(
         self, address: Address, lane: Lane, expected: str
     ) -> Connection | PeerUnreachable:
-        """Try one ``host:port``: its IPs one after the other, each with TLS first where there is any."""
+        """Try the IP addresses of one ``host:port`` in order. If TLS is optional, fall back to
+        plaintext.
+        """
         try:
             async with asyncio.timeout(self._hub.settings.resolve_timeout_s):
                 targets = await self._resolve(address)
         except TimeoutError:
-            return PeerUnreachable(f"{address}: the name was not resolved in time")
+            return PeerUnreachable(f"{address}: name resolution timed out")
         except PeerUnreachable as error:
             return error
         last = PeerUnreachable(f"{address}: no address", took_effect="no")
@@ -168,18 +170,18 @@ class Dialer:
             async with asyncio.timeout(settings.greet_timeout_s):
                 outcome = await asyncio.shield(connection.outcome)
         except TimeoutError:
-            connection.abort("no answer in time")
-            return PeerUnreachable("no answer in time", took_effect="no")
-        except (OSError, ValueError, OverflowError) as cause:  # the address may be nonsense
+            connection.abort("the peer did not respond in time")
+            return PeerUnreachable("the peer did not respond in time", took_effect="no")
+        except (OSError, ValueError, OverflowError) as cause:  # the address may be invalid
             reason = why_not(cause, name) if tls is not None else str(cause)
             return PeerUnreachable(reason, took_effect="no")
         except asyncio.CancelledError:
-            connection.abort("no longer wanted")
+            connection.abort("no longer needed")
             raise
         return connection if isinstance(outcome, Hello) else outcome
 
 
 def _discard(task: asyncio.Task[Connection | PeerUnreachable]) -> None:
-    """An attempt that lost; it may have connected before its cancellation arrived."""
+    """Close the connection of a losing attempt that succeeded before it was canceled."""
     if not task.cancelled() and isinstance(result := task.result(), Connection):
-        result.abort("another address answered first")
+        result.abort("another address responded first")

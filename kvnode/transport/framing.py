@@ -1,8 +1,9 @@
-"""Frames: a 4-byte big-endian length, then a msgpack array whose first element says what it is.
+"""Frames: a 4-byte big-endian length, followed by a msgpack array whose first element is the frame's
+kind.
 
-Pure: bytes in, values out. Everything that a peer controls is bounded here, before memory is spent on
-it: the bytes of a frame, the elements of an array, the depth of nesting. A violation is a
-``RemoteProtocolError`` and costs the peer its connection.
+This module does no I/O. It limits everything that a peer controls before memory is allocated for it:
+frame size, array length and nesting depth. A violation raises ``RemoteProtocolError``, which closes the
+connection.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from kvnode.wire_limits import (
 HEADER_BYTES: Final = 4
 HELLO_BYTES_MAX: Final = 4096
 STRANGER_BYTES_MAX: Final = HELLO_BYTES_MAX + 128
-"""Limit for frames before the introduction: the largest is a ``HELLO`` inside a proof of the peer secret."""
+"""Size limit for handshake frames. The largest is a ``HELLO`` wrapped in a proof of the peer secret."""
 HELLO_ARRAY_LEN_MAX: Final = 32
 DEPTH_MAX: Final = 16
-"""Nesting of a request's payload. Raft messages have a fixed shape, which the codec checks."""
+"""Nesting limit for request payloads. Raft messages have a fixed shape, which the codec checks."""
 
-# The kinds of frames. Numbers are on the wire: never reuse one.
+# Frame kinds. The numbers are part of the wire format, so never reuse one.
 HELLO: Final = 0
 REFUSED: Final = 1
 RAFT: Final = 2
@@ -48,31 +49,31 @@ PROOF: Final = 15
 
 _LIMITS: Final = {"max_array_len": ARRAY_LEN_MAX, "max_map_len": MAP_LEN_MAX, "max_ext_len": 0}
 _ENTRIES_DEPTH: Final = 3
-"""The list of entries stands in a message, and that in the frame."""
+"""Nesting depth of a list of entries: frame, message, list."""
 _LONG_ARRAYS: Final = b"\xdc\xdd"
 
 _packer: Final = msgpack.Packer(autoreset=False)
 
 
 class FrameDecoder:
-    """Splits a stream into frame bodies.
+    """Splits a byte stream into frame bodies.
 
-    Keeps at most one unfinished frame. ``frame_bytes_max`` may be changed between frames: it is small
-    until the peer has introduced itself.
+    It buffers at most one incomplete frame. ``frame_bytes_max`` can be changed between frames; it is
+    small until the handshake is complete.
     """
 
     __slots__ = ("_kept", "_need", "frame_bytes_max")
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
-        """``frame_bytes_max`` bounds the body; the header is not counted."""
+        """Create a decoder. ``frame_bytes_max`` limits the body and excludes the header."""
         self.frame_bytes_max = frame_bytes_max
         self._kept = bytearray()
         self._need = HEADER_BYTES
 
     def is_whole(self, data: bytes) -> bool:
-        """Whether ``data`` is one frame, neither less nor more, as most of the time.
+        """Whether ``data`` is exactly one frame, which is the common case.
 
-        Its body begins after ``HEADER_BYTES``, and ``feed`` can be spared.
+        The caller can then skip ``feed``; the body starts at ``HEADER_BYTES``.
         """
         length = len(data) - HEADER_BYTES
         return (
@@ -84,12 +85,12 @@ class FrameDecoder:
     def feed(self, data: bytes) -> Iterator[memoryview]:
         """Yield the body of every frame that ``data`` completes, in order.
 
-        The views stay valid for as long as the caller keeps them. The iterator must be run to its
-        end, or the decoder be thrown away.
+        The views remain valid for as long as the caller keeps them. The caller must exhaust the
+        iterator or discard the decoder.
 
         Raises:
-            RemoteProtocolError: A frame is empty or announces more than ``frame_bytes_max``; raised
-                after the good frames before it were yielded.
+            RemoteProtocolError: A frame is empty or longer than ``frame_bytes_max``. All valid frames
+                before it are yielded first.
         """
         if self._kept:
             self._kept += data
@@ -104,7 +105,7 @@ class FrameDecoder:
             if not 0 < length <= self.frame_bytes_max:
                 head = bytes(view[start : start + HEADER_BYTES])
                 raise RemoteProtocolError(
-                    _HTTP.get(head, f"frame of {length} bytes, allowed {self.frame_bytes_max}")
+                    _HTTP.get(head, f"frame of {length} bytes; the limit is {self.frame_bytes_max}")
                 )
             stop = start + HEADER_BYTES + length
             if stop > end:
@@ -118,25 +119,28 @@ class FrameDecoder:
             self._kept += view[start:]
 
 
-_HTTP: Final = {b"HTTP": "an HTTP port answers there, and a peer port is wanted"} | dict.fromkeys(
-    (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE"), "an HTTP request, and this is the peer port"
+_HTTP: Final = {b"HTTP": "the address is an HTTP port, not a peer port"} | dict.fromkeys(
+    (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE"), "received an HTTP request on the peer port"
 )
-"""Errors for HTTP on the wrong port, by the first four bytes, which would mean a length of a gigabyte."""
+"""Messages for HTTP on the wrong port, keyed by the first four bytes, which as a length exceed 1 GB."""
 
 
 def pack_frame(frame: tuple[Any, ...], frame_bytes_max: int = FRAME_BYTES_MAX) -> bytes:
-    """Return the frame as bytes, header included.
+    """Return the packed frame, including its header.
 
     Raises:
-        LocalProtocolError: Not plain data, or larger than the other side would accept. Our bug,
-            or a bound above us that is too generous; nothing was sent.
+        LocalProtocolError: The frame is not plain data or exceeds the receiver's limit. This indicates
+            a bug or a missing limit in the caller. Nothing was sent.
     """
     try:
         _packer.pack(frame)
-        # Copied once, from the packer's own buffer: a large frame costs a sixth of ``pack`` and ``+``.
+        # Copy once from the packer's buffer. For a large frame, ``pack`` and ``+`` take six times as
+        # long.
         with _packer.getbuffer() as body:
             if len(body) > frame_bytes_max:
-                raise LocalProtocolError(f"frame of {len(body)} bytes, allowed {frame_bytes_max}")
+                raise LocalProtocolError(
+                    f"frame of {len(body)} bytes; the limit is {frame_bytes_max}"
+                )
             return b"".join((len(body).to_bytes(HEADER_BYTES, "big"), body))
     except (TypeError, ValueError, OverflowError) as error:
         raise LocalProtocolError(f"cannot be sent: {error}") from error
@@ -147,10 +151,10 @@ def pack_frame(frame: tuple[Any, ...], frame_bytes_max: int = FRAME_BYTES_MAX) -
 def pack_messages(
     messages: list[tuple[Any, ...]], frame_bytes_max: int = FRAME_BYTES_MAX
 ) -> list[tuple[bytes, int]]:
-    """Return frames that carry these encoded Raft messages, in order, and how many each carries.
+    """Pack encoded Raft messages into frames, in order. Return each frame with its message count.
 
-    One frame, unless they are too many or too large together. Empty bytes stand for a message that no
-    frame can carry.
+    The result is one frame unless the messages exceed its limits. Empty bytes stand for a message that
+    is too large for any frame.
     """
     count = len(messages)
     if count < ARRAY_LEN_MAX:
@@ -167,32 +171,33 @@ def pack_messages(
 
 
 def pack_payload(frame: tuple[Any, ...], frame_bytes_max: int = FRAME_BYTES_MAX) -> bytes:
-    """``pack_frame`` for what the driver made: also refuses what only the other side would notice.
+    """Pack a request or response, and also check the limits that only the receiver would enforce.
 
     Raises:
-        LocalProtocolError: As ``pack_frame``, or an array is too long for the receiver.
+        LocalProtocolError: As for ``pack_frame``, or an array is too long for the receiver.
     """
     data = pack_frame(frame, frame_bytes_max)
     if len(data) > ARRAY_LEN_MAX:
         try:
             unpack_frame(memoryview(data)[HEADER_BYTES:])
         except RemoteProtocolError as error:
-            raise LocalProtocolError(f"would be refused: {error}") from error
+            raise LocalProtocolError(f"would be rejected: {error}") from error
     return data
 
 
 def unpack_frame(body: bytes | memoryview) -> tuple[Any, ...]:
-    """Return the frame's elements: plain data, arrays as tuples, the first one an int.
+    """Unpack a frame body into plain data, with arrays as tuples. The first element is an int.
 
-    The decoder reserves 8 bytes per *announced* element at up to 1,024 levels, so that the bound on arrays
-    is also one on what a lying header can cost for a moment: 64 MiB.
+    msgpack reserves 8 bytes per *declared* element at up to 1,024 nesting levels. The array limit
+    therefore also limits the memory that forged headers can briefly consume, to 64 MiB.
 
     Raises:
-        RemoteProtocolError: No msgpack, too deep, too many elements, or not such an array.
+        RemoteProtocolError: The body is not msgpack, exceeds a limit, or is not an array that starts
+            with an int.
     """
     try:
         try:
-            frame = msgpack.unpackb(  # ``_LIMITS``, spelt out for speed
+            frame = msgpack.unpackb(  # ``_LIMITS``, spelled out for speed
                 body,
                 use_list=False,
                 max_array_len=ARRAY_LEN_MAX,
@@ -204,22 +209,22 @@ def unpack_frame(body: bytes | memoryview) -> tuple[Any, ...]:
                 raise
             frame = _unpack_long(body)
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
-        raise RemoteProtocolError(f"no frame: {error}") from error
+        raise RemoteProtocolError(f"malformed frame: {error}") from error
     if type(frame) is not tuple or not frame or type(frame[0]) is not int:
-        raise RemoteProtocolError("a frame is an array that starts with its kind")
+        raise RemoteProtocolError("a frame must be an array that starts with its kind")
     return frame
 
 
 def _unpack_long(body: bytes | memoryview) -> tuple[Any, ...]:
-    """Raft messages with more entries than an array may have: a leader of release 0.1.0 sends them.
+    """Unpack Raft messages with more entries than the array limit allows, as sent by a 0.1.0 leader.
 
-    Down to the list of entries, arrays grow with the elements that are really there.
+    Down to the list of entries, memory is allocated only for elements that are actually present.
     """
     unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=len(body), **_LIMITS)
     unpacker.feed(body)
     frame: tuple[Any, ...] = _take(unpacker, body, _ENTRIES_DEPTH)
     if unpacker.tell() != len(body):
-        raise ValueError("something follows the frame")
+        raise ValueError("trailing data after the frame")
     return frame
 
 
@@ -229,7 +234,7 @@ def _take(unpacker: Any, body: bytes | memoryview, depth: int) -> Any:
         return unpacker.unpack()
     count = unpacker.read_array_header()
     if count > APPEND_ENTRIES_TAKEN_MAX:
-        raise ValueError(f"{count} elements, allowed {APPEND_ENTRIES_TAKEN_MAX}")
+        raise ValueError(f"{count} elements; the limit is {APPEND_ENTRIES_TAKEN_MAX}")
     if depth == 1:
         unpack = unpacker.unpack
         return tuple([unpack() for _ in range(count)])
@@ -237,7 +242,7 @@ def _take(unpacker: Any, body: bytes | memoryview, depth: int) -> Any:
 
 
 def unpack_hello_frame(body: bytes | memoryview) -> tuple[Any, ...]:
-    """``unpack_frame`` with the bounds for strangers: few elements, no maps."""
+    """Unpack a handshake frame, with stricter limits than ``unpack_frame``: short arrays and no maps."""
     try:
         frame = msgpack.unpackb(
             body,
@@ -247,17 +252,17 @@ def unpack_hello_frame(body: bytes | memoryview) -> tuple[Any, ...]:
             max_ext_len=0,
         )
     except (ValueError, TypeError, RecursionError) as error:
-        raise RemoteProtocolError(f"no hello: {error}") from error
+        raise RemoteProtocolError(f"malformed handshake frame: {error}") from error
     if type(frame) is not tuple or not frame or type(frame[0]) is not int:
-        raise RemoteProtocolError("a frame is an array that starts with its kind")
+        raise RemoteProtocolError("a frame must be an array that starts with its kind")
     return frame
 
 
 def check_plain(value: Any, depth_max: int = DEPTH_MAX) -> None:
-    """Check that decoded data nests at most ``depth_max`` deep and holds no extension types.
+    """Check that decoded data is nested at most ``depth_max`` deep and contains no extension types.
 
     Raises:
-        RemoteProtocolError: It does not.
+        RemoteProtocolError: The check failed.
     """
     level = [value]
     for _ in range(depth_max + 1):

@@ -1,8 +1,9 @@
-"""The first frames of a connection: introductions, and refusals with their reasons. Pure.
+"""Encodes and parses the handshake frames ``HELLO`` and ``REFUSED``. No I/O.
 
-The dialler speaks first; the listener answers with its own ``HELLO`` or with ``REFUSED`` and a reason,
-so that a stranger who says nothing sensible learns nothing. A ``HELLO`` may be sent again on an open
-connection (a node has just got its cluster id), and is then judged again (``admission``).
+The dialer sends first, and the listener responds with its own ``HELLO`` or with ``REFUSED`` and a
+reason. A client that sends no valid ``HELLO`` therefore learns nothing. A node resends ``HELLO`` on
+open connections when it changes, for example after it gets a cluster id, and the peer checks it again
+(``admission``).
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from kvnode.ports import Hello
 from kvnode.transport import framing
 
 PROTOCOL: Final = 1
-"""What this build speaks; goes into ``Hello.protocol``."""
+"""The protocol version of this build, sent in ``Hello.protocol``."""
 PROTOCOL_OLDEST: Final = 1
-"""The oldest one it still understands. A newer peer decides for itself whether it understands us."""
+"""The oldest supported protocol version. A newer peer decides for itself whether it supports this one."""
 
 MAGIC: Final = "kvnode"
 TEXT_LEN_MAX: Final = 512
@@ -26,50 +27,50 @@ INT_LIMIT: Final = 2**63
 RUNS_MAX: Final = 64
 
 _FIELDS_MIN: Final = 11
-"""Fields of a ``Hello`` that version 0.1.0 has; those after them have defaults."""
+"""Number of ``Hello`` fields in version 0.1.0. Later fields have defaults."""
 _FIELD_TYPES: Final = (
     int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool, str,
 )  # fmt: skip
 
 
 class Lane(IntEnum):
-    """What a connection is for. The numbers are on the wire."""
+    """The purpose of a connection. The numbers are part of the wire format."""
 
     FAST = 0
-    """Heartbeats, votes and all replies: small, urgent, never behind anything else (RC-69)."""
+    """Heartbeats, votes and all Raft responses, which must never wait behind large messages (RC-69)."""
     BULK = 1
-    """Entries, requests and their answers."""
+    """Entries, requests and their responses."""
     ASK = 2
-    """One request to whoever listens at an address, in any cluster state."""
+    """One request to any node at an address, whether or not it belongs to a cluster."""
     SNAPSHOT = 3
-    """One snapshot."""
+    """One snapshot stream."""
 
 
 class Refusal(Enum):
-    """Why an introduction was not accepted. The values are on the wire."""
+    """The reason for rejecting a handshake. The values are part of the wire format."""
 
     PROTOCOL = "protocol"
-    """The peer is too old for us, or for our cluster's feature level."""
+    """The peer is too old for this build or for the cluster's feature level."""
     CLUSTER = "cluster"
-    """Both belong to a cluster, and not to the same one."""
+    """The nodes belong to different clusters."""
     IDENTITY = "identity"
-    """Another node than the one that was looked for: names move between machines (RC-53)."""
+    """A different node than the expected one responded, because addresses move (RC-53)."""
     SELF = "self"
-    """We dialled ourselves."""
+    """The node dialed itself."""
     REMOVED = "removed"
-    """This incarnation was removed from the cluster and may not come back (RC-47)."""
+    """The node id was removed from the cluster and may not rejoin (RC-47)."""
     OLD_BOOT = "old boot"
-    """A newer process of the same incarnation has been seen (RC-52, RC-54)."""
+    """A newer process with the same node id has been seen (RC-52, RC-54)."""
     ROLLED_BACK = "rolled back"
-    """This incarnation has been seen with newer data: its volume is an old copy (RC-52, RC-54)."""
+    """The node has been seen with newer data, so its volume is an old copy (RC-52, RC-54)."""
     DUPLICATE = "duplicate"
-    """The same incarnation and boot number at two addresses: a cloned data directory (RC-52)."""
+    """The same node id and boot number appear at two addresses: a cloned data directory (RC-52)."""
     SECRET = "secret"
-    """No proof of the peer secret, or one that does not fit."""
+    """The proof of the peer secret is missing or wrong."""
     CERTIFICATE = "certificate"
-    """The TLS certificate is not for a server of this cluster, or not for the one it says it is."""
+    """The TLS certificate is not valid for the peer's advertised host or for ``tls_server_name``."""
     TLS = "tls"
-    """A plain connection where TLS is required."""
+    """The connection is plaintext, but TLS is required."""
 
 
 class Greeting(NamedTuple):
@@ -78,31 +79,29 @@ class Greeting(NamedTuple):
     hello: Hello
     lane: Lane
     expected: str
-    """Node id that the dialler wants to reach; empty: anyone, or sent by the listener."""
+    """The node id that the dialer expects. Empty for any node, and in the listener's frame."""
 
 
 class Refused(NamedTuple):
     """A decoded ``REFUSED`` frame."""
 
     refusal: Refusal | None
-    """None: a reason that this build does not know."""
+    """None if this build does not know the reason."""
     text: str
     cluster_id: str
-    """The refuser's cluster, empty when it has none."""
+    """The cluster id of the rejecting node, or empty if it has none."""
 
 
 def hello_frame(hello: Hello, lane: Lane, expected: str = "") -> tuple[Any, ...]:
-    """Return the frame that introduces ``hello``. New fields go to the end and are skipped by old
-    builds.
-    """
+    """Return the ``HELLO`` frame for ``hello``. New fields are appended, and older versions ignore them."""
     return (framing.HELLO, MAGIC, int(lane), expected, *hello)
 
 
 def check_hello(ours: Hello) -> None:
-    """Check our own introduction as a peer would.
+    """Validate this node's own ``Hello`` as a peer would.
 
     Raises:
-        LocalProtocolError: A peer would refuse it.
+        LocalProtocolError: A peer would reject it.
     """
     framing.pack_frame(hello_frame(ours, Lane.FAST, "x" * NODE_ID_LEN_MAX), framing.HELLO_BYTES_MAX)
     try:
@@ -112,25 +111,25 @@ def check_hello(ours: Hello) -> None:
 
 
 def parse_hello(frame: tuple[Any, ...]) -> Greeting:
-    """Read a ``HELLO`` frame.
+    """Parse a ``HELLO`` frame.
 
     Raises:
-        RemoteProtocolError: It is none, or a field has the wrong type or is out of bounds.
+        RemoteProtocolError: It is not a ``HELLO``, or a field has the wrong type or is out of range.
     """
     if len(frame) < 4 + _FIELDS_MIN or frame[0] != framing.HELLO or frame[1] != MAGIC:
-        raise RemoteProtocolError("not an introduction")
+        raise RemoteProtocolError("not a HELLO frame")
     lane, expected, *fields = frame[2 : 4 + len(Hello._fields)]
     hello = Hello(*fields)
     if tuple(map(type, hello)) != _FIELD_TYPES or len(hello.runs) > RUNS_MAX:
-        raise RemoteProtocolError("an introduction's fields are malformed")
+        raise RemoteProtocolError("HELLO has malformed fields")
     for text in (expected, *(field for field in hello if type(field) is str)):
         if type(text) is not str or len(text) > TEXT_LEN_MAX:
-            raise RemoteProtocolError("an introduction's text is missing or too long")
+            raise RemoteProtocolError("a string in HELLO is missing or too long")
     for number in (lane, *hello.runs, *(field for field in hello if type(field) is int)):
         if type(number) is not int or not 0 <= number < INT_LIMIT:
-            raise RemoteProtocolError("an introduction's number is missing or out of range")
+            raise RemoteProtocolError("a number in HELLO is missing or out of range")
     if not 0 < len(hello.node_id) <= NODE_ID_LEN_MAX:
-        raise RemoteProtocolError("an introduction without a node id")
+        raise RemoteProtocolError("HELLO has no valid node id")
     try:
         return Greeting(hello, Lane(lane), expected)
     except ValueError as error:
@@ -138,20 +137,22 @@ def parse_hello(frame: tuple[Any, ...]) -> Greeting:
 
 
 def refused_frame(refusal: Refusal, text: str, ours: Hello) -> tuple[Any, ...]:
-    """Return the frame that refuses; it carries our cluster id, so that a ``removed`` from some other
-    cluster cannot make a node give up its data.
+    """Return a ``REFUSED`` frame.
+
+    It includes this node's cluster id, so that a ``removed`` from another cluster cannot make a node
+    give up its data.
     """
     return (framing.REFUSED, refusal.value, text[:TEXT_LEN_MAX], ours.cluster_id)
 
 
 def parse_refused(frame: tuple[Any, ...]) -> Refused:
-    """Read a ``REFUSED`` frame.
+    """Parse a ``REFUSED`` frame.
 
     Raises:
-        RemoteProtocolError: It is none.
+        RemoteProtocolError: The frame is malformed.
     """
     if len(frame) < 4 or any(type(t) is not str or len(t) > TEXT_LEN_MAX for t in frame[1:4]):
-        raise RemoteProtocolError("malformed refusal")
+        raise RemoteProtocolError("malformed REFUSED frame")
     _, reason, text, cluster_id = frame[:4]
     try:
         refusal = Refusal(reason)

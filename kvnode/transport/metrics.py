@@ -1,4 +1,4 @@
-"""Counters as plain ints, and a limit on log lines."""
+"""Transport counters, and a rate limiter for log lines."""
 
 from __future__ import annotations
 
@@ -13,48 +13,47 @@ LOGGED_MAX = 256
 
 @dataclass(slots=True)
 class PeerCounters:
-    """Traffic with one peer since the start, in both directions and on all lanes."""
+    """Traffic with one peer since startup, in both directions and on all lanes."""
 
     frames_out: int = 0
     bytes_out: int = 0
     frames_in: int = 0
     bytes_in: int = 0
     dropped: int = 0
-    """Raft messages not sent: no connection, or its lane was full."""
+    """Raft messages that were not sent because the lane was down or full."""
     connects: int = 0
-    """Connections that we dialled and greeted; more than one per lane are reconnects."""
+    """Successful outgoing connections. More than one per lane indicates reconnects."""
     disconnects: int = 0
     rtt_s: float = 0.0
-    """Last measured round trip of a ping on the fast lane; 0: none yet."""
+    """Latest round-trip time of a ping on the fast lane; 0 before the first."""
 
 
 @dataclass(slots=True)
 class TransportMetrics:
-    """Counters of one transport. Read them at any time; never reset."""
+    """Counters of one transport. They can be read at any time and are never reset."""
 
     accepted: int = 0
     refused: int = 0
-    """Introductions refused, by us or by a peer."""
+    """Handshakes rejected by this node or by a peer."""
     secret_refused: int = 0
-    """Peers that did not prove the peer secret."""
+    """Handshakes in which the peer did not prove the peer secret."""
     tls_refused: int = 0
-    """Connections refused before any introduction for want of TLS or of a good certificate, and peers
-    whose certificate is for somebody else."""
+    """Connections rejected for missing TLS, an invalid certificate or a certificate for another host."""
     protocol_errors: int = 0
     strangers_dropped: int = 0
-    """Connections closed before any introduction: too many, or silent for too long."""
+    """Connections closed before the handshake, because of a connection limit or a timeout."""
     messages_foreign: int = 0
-    """Raft messages ignored because the sender's cluster is not ours."""
+    """Raft messages ignored because the sender belongs to another cluster."""
     identity_conflicts: int = 0
-    """One incarnation seen at two places (RC-52): look at it."""
+    """Times that one node id was seen at two addresses (RC-52). This needs an operator's attention."""
     requests_timed_out: int = 0
     snapshots_sent: int = 0
     snapshots_received: int = 0
     peers: dict[NodeId, PeerCounters] = field(default_factory=dict)
-    """Peers that were set, and those that introduced themselves; at most ``PEERS_MAX``."""
+    """Counters of configured peers and of nodes that have connected; at most ``PEERS_MAX``."""
 
     def peer(self, node_id: NodeId) -> PeerCounters:
-        """Return the peer's counters, made on first use. Above ``PEERS_MAX`` the oldest are dropped."""
+        """Return a peer's counters, creating them on first use. At ``PEERS_MAX`` the oldest are dropped."""
         counters = self.peers.get(node_id)
         if counters is None:
             if len(self.peers) >= PEERS_MAX:
@@ -64,16 +63,16 @@ class TransportMetrics:
 
 
 class LogLimiter:
-    """Lets one event per key and interval through; remembers at most ``LOGGED_MAX`` keys.
+    """Allows one log line per key and interval, and tracks at most ``LOGGED_MAX`` keys.
 
-    When there are more keys than that, the oldest is forgotten, so a flood from many addresses logs
-    at most as many lines as there are new addresses; ``total_per_interval`` bounds those as well.
+    With more keys, the oldest is evicted. A flood from many addresses could then log one line per new
+    address, so ``total_per_interval`` limits the overall rate too.
     """
 
     __slots__ = ("_count", "_interval_s", "_next", "_total_max", "_window_end")
 
     def __init__(self, interval_s: float = 10.0, total_per_interval: int = 20) -> None:
-        """At most one line per key and ``total_per_interval`` lines in all each ``interval_s``."""
+        """Allow one line per key, and ``total_per_interval`` lines overall, in each ``interval_s``."""
         self._interval_s = interval_s
         self._total_max = total_per_interval
         self._next: OrderedDict[str, float] = OrderedDict()
@@ -81,7 +80,7 @@ class LogLimiter:
         self._count = 0
 
     def allows(self, key: str, now: float) -> bool:
-        """Whether to log now; True is remembered."""
+        """Return whether a line for ``key`` may be logged now, and count it if so."""
         if now < self._next.get(key, float("-inf")):
             return False
         if now >= self._window_end:

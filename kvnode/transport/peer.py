@@ -1,6 +1,7 @@
-"""A peer that we stay connected with: two lanes, each dialled, kept and repaired by itself.
+"""A persistent peer with two lanes, each of which dials and reconnects independently.
 
-One long-lived task per lane; nothing is started per message. A lane is *up* while its connection is greeted.
+Each lane has one long-lived task, and no task is started per message. A lane is *up* while it has a
+connection that has completed the handshake.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from kvnode.transport.snapshot_stream import SnapshotSender
 
 
 class PeerOwner(Protocol):
-    """What a peer needs from the transport."""
+    """The interface of the transport that owns a peer."""
 
     settings: TransportSettings
     loop: asyncio.AbstractEventLoop
@@ -33,11 +34,11 @@ class PeerOwner(Protocol):
     reports: Reports
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Start a task that the transport owns: its failure is reported, ``close`` ends it."""
+        """Start a task that the transport owns: a failure is reported, and ``close`` cancels it."""
         ...
 
     def lane_down(self, node_id: NodeId) -> None:
-        """A lane broke: messages on it may be lost."""
+        """Report that a lane broke or is full, so messages may have been lost."""
         ...
 
 
@@ -45,7 +46,7 @@ class PeerLane:
     """One lane to one peer."""
 
     def __init__(self, owner: PeerOwner, peer: Peer, lane: Lane) -> None:
-        """Start to dial."""
+        """Start dialing."""
         self._owner = owner
         self._peer = peer
         self._lane = lane
@@ -55,19 +56,19 @@ class PeerLane:
         settings = owner.settings
         self._backoff = Backoff(settings.backoff_min_s, settings.backoff_max_s, owner.rng)
         self.bytes_max = settings.fast_bytes_max if lane is Lane.FAST else settings.bulk_bytes_max
-        self.task = owner.spawn(self._keep(), f"lane {lane.name.lower()} to {peer.node_id}")
+        self.task = owner.spawn(self._run(), f"lane {lane.name.lower()} to {peer.node_id}")
 
     @property
     def connection(self) -> Connection | None:
-        """The greeted connection, or None while the lane is down."""
+        """The established connection, or None while the lane is down."""
         connection = self._connection
         return connection if connection is not None and connection.is_greeted else None
 
     def nudge(self) -> None:
-        """There is news about the peer: dial now rather than later.
+        """Skip the backoff and dial now, because the peer has connected or has new addresses.
 
-        At most once in a while: two nodes whose connections break as soon as they stand would else
-        wake each other without any pause.
+        This is rate limited. Otherwise two nodes whose connections break immediately would wake each
+        other in a tight loop.
         """
         now = self._owner.loop.time()
         if now < self._nudge_after:
@@ -90,7 +91,7 @@ class PeerLane:
             connection.dropping = False
             connection.send(frame)
 
-    async def _keep(self) -> None:
+    async def _run(self) -> None:
         while True:
             self._wake.clear()
             try:
@@ -99,7 +100,7 @@ class PeerLane:
                 )
             except PeerUnreachable as error:
                 self._owner.reports.peer_unreachable(self._peer.node_id, str(error))
-                await self._rest(self._backoff.next())
+                await self._sleep(self._backoff.next())
                 continue
             await self._use(connection)
 
@@ -111,14 +112,14 @@ class PeerLane:
             reason = await connection.closed
         finally:
             self._connection = None
-            connection.abort("no longer wanted")
+            connection.abort("no longer needed")
         self._peer.note_lost(self._lane, reason)
         if self._owner.loop.time() - since >= self._owner.settings.backoff_max_s:
             self._backoff.reset()
         self._owner.lane_down(self._peer.node_id)
-        await self._rest(self._backoff.next())
+        await self._sleep(self._backoff.next())
 
-    async def _rest(self, delay_s: float) -> None:
+    async def _sleep(self, delay_s: float) -> None:
         try:
             async with asyncio.timeout(delay_s):
                 await self._wake.wait()
@@ -127,10 +128,10 @@ class PeerLane:
 
 
 class Peer:
-    """A node that the driver wants to be connected with."""
+    """A node that the driver wants to stay connected to."""
 
     def __init__(self, owner: PeerOwner, node_id: NodeId, addresses: tuple[str, ...]) -> None:
-        """Start to dial both lanes."""
+        """Start dialing both lanes."""
         self._owner = owner
         self.node_id = node_id
         self.counters = owner.reports.metrics.peer(node_id)
@@ -145,28 +146,30 @@ class Peer:
         return self.fast.connection is not None and self.bulk.connection is not None
 
     def set_addresses(self, addresses: tuple[str, ...]) -> None:
-        """Where the peer may be from now on; connections that stand are left alone."""
+        """Replace the peer's candidate addresses. Established connections are not affected."""
         if addresses != self.addresses:
             self.addresses = addresses
             self.candidates = parse_candidates(addresses)
             self.nudge()
 
     def nudge(self) -> None:
-        """Dial the lanes that are down now."""
+        """Redial any lane that is down, without waiting for its backoff."""
         self.fast.nudge()
         self.bulk.nudge()
 
     def note_connected(self) -> None:
-        """A lane came up."""
+        """Record that a lane has connected."""
         self.counters.connects += 1
         if self.is_connected:
             self._owner.reports.peer_connected(self.node_id)
 
     def note_lost(self, lane: Lane, reason: str) -> None:
-        """A lane broke. The fast lane takes the bulk lane along: it would notice much later."""
+        """Record that a lane broke. Losing the fast lane also closes the bulk lane, which has a longer
+        timeout.
+        """
         self.counters.disconnects += 1
         if lane is Lane.FAST and self.bulk.connection is not None:
-            self.bulk.connection.abort("the fast lane broke")
+            self.bulk.connection.abort("the fast lane was disconnected")
         self._owner.reports.peer_lost(self.node_id, lane, reason)
 
     async def send_snapshot(
@@ -176,7 +179,7 @@ class Peer:
         next_chunk: Callable[[Done[bytes]], None],
         done: Callable[[KvnodeError | None], None],
     ) -> None:
-        """Send one snapshot on a connection of its own; ``done`` is called exactly once."""
+        """Send one snapshot on a dedicated connection. ``done`` is called exactly once."""
         connection: Connection | None = None
         error: KvnodeError | None = None
         try:

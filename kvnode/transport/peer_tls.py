@@ -1,9 +1,9 @@
-"""TLS between nodes: whose certificate is good for what, and what to tell an operator when one is not.
+"""Certificate checks for peer connections, and the error messages for operators.
 
-OpenSSL verifies at both ends that the other's certificate leads to the CA. That alone would let everybody
-in whom the CA ever signed something for, a client of the HTTP port as well as a node. So the name counts
-too: the dialler wants a certificate for the name that it dials, the listener one for the host at which the
-dialler says it lives; or both one for ``tls_server_name``, where no certificate could name the addresses.
+OpenSSL verifies at both ends that the peer's certificate chains to the CA. That alone would admit every
+certificate signed by the CA, including those of HTTP clients, so the name is checked too. The dialer
+requires the name that it dialed, and the listener requires the dialer's advertised host. If
+certificates cannot list the addresses, both require ``tls_server_name`` instead.
 """
 
 from __future__ import annotations
@@ -20,50 +20,55 @@ from kvnode.tls.ssl_context import reason_of
 from kvnode.transport.handshake import Refusal
 
 PLAIN_REFUSED = (
-    "this node's peer port speaks TLS only: give the other one --tls-cert-file, --tls-key-file and "
-    "--tls-ca-file as well"
+    "this node's peer port requires TLS: set --tls-cert-file, --tls-key-file and --tls-ca-file "
+    "on the other node too"
 )
 SPEAKS_TLS = (
-    "the other end speaks TLS and this node does not: give it --tls-cert-file, --tls-key-file and "
+    "the peer uses TLS and this node does not: set --tls-cert-file, --tls-key-file and "
     "--tls-ca-file"
 )
 NAMES_SHOWN = 6
 
 
 class PeerTls:
-    """What the transport needs to know of TLS; the contexts of the moment come from elsewhere."""
+    """The transport's TLS configuration."""
 
     def __init__(
         self, contexts: Callable[[], Contexts], *, server_name: str = "", required: bool = True
     ) -> None:
-        """``server_name``: what every node's certificate must be for; empty: its own host.
+        """Store the configuration.
 
-        ``required``: whether plain connections are refused, and none are made.
+        Args:
+            contexts: Returns the current contexts, which change when certificates are reloaded.
+            server_name: The name that every node's certificate must match; empty for each node's own
+                host.
+            required: Whether to reject incoming plaintext connections and never dial without TLS.
         """
         self._contexts = contexts
         self.server_name = server_name
         self.required = required
 
     def server(self) -> ssl.SSLContext:
-        """The context for a connection that is being accepted."""
+        """Return the context for an incoming connection."""
         context = self._contexts().peer_server
-        assert context is not None, "built for peers"
+        assert context is not None, "the contexts were not built for peers"
         return context
 
     def client(self) -> ssl.SSLContext:
-        """The context for a connection that is being made."""
+        """Return the context for an outgoing connection."""
         context = self._contexts().peer_client
-        assert context is not None, "built for peers"
+        assert context is not None, "the contexts were not built for peers"
         return context
 
     def judge(
         self, certificate: Mapping[str, Any] | None, theirs: Hello
     ) -> tuple[Refusal, str] | None:
-        """Decide whether a dialler's certificate is one of this cluster's nodes, and of this one.
+        """Check that a dialer's certificate is valid for that node. Return None or the reason to reject
+        it.
 
         Args:
-            certificate: As ``getpeercert`` returns it; None or empty: a plain connection, or none was shown.
-            theirs: What the dialler says about itself.
+            certificate: The result of ``getpeercert``. None or empty without TLS or a certificate.
+            theirs: The dialer's ``Hello``.
         """
         if not certificate:
             return (Refusal.TLS, PLAIN_REFUSED) if self.required else None
@@ -76,41 +81,39 @@ class PeerTls:
         text = f"the certificate is for {shown(certificate)}, not for {wanted}"
         if not self.server_name:
             text += (
-                ", where the node says it lives: change its --advertise, or give all nodes a "
+                ", the node's advertised host: change its --advertise, or give all nodes a "
                 "--tls-server-name"
             )
         return Refusal.CERTIFICATE, text
 
 
 def shown(certificate: Mapping[str, Any]) -> str:
-    """Return a certificate's names for a log line; they come from somebody else, so not all of them."""
+    """Format a certificate's names for a log line. They are untrusted, so the list is truncated."""
     names = certificate_names(certificate)
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return (", ".join(name[:80] for name in names[:NAMES_SHOWN]) or "no name at all") + more
+    return (", ".join(name[:80] for name in names[:NAMES_SHOWN]) or "no name") + more
 
 
 def why_not(error: Exception, name: str) -> str:
-    """Say in a sentence why a dial failed; what is no matter of TLS is said as it is."""
+    """Describe why a dial failed, with advice for TLS errors. Other errors keep their own message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _NAME_CODES:
             return (
-                f"its certificate is not for {name}: make it so, or give all nodes a --tls-server-name "
-                "that is in every node's certificate"
+                f"its certificate is not for {name}: reissue it, or give all nodes a "
+                "--tls-server-name that is in every node's certificate"
             )
         return (
-            f"its certificate is not accepted: {error.verify_message}; it must lead to a CA in "
+            f"its certificate was rejected: {error.verify_message}; it must chain to a CA in "
             "--tls-ca-file"
         )
     if isinstance(error, ssl.SSLError):
         if error.reason in _PLAIN_REASONS:
-            return (
-                "it does not speak TLS: give it --tls-cert-file, --tls-key-file and --tls-ca-file"
-            )
+            return "it does not use TLS: give it --tls-cert-file, --tls-key-file and --tls-ca-file"
         return f"TLS failed: {reason_of(error)}"
     if isinstance(error, ConnectionAbortedError) and "longer than" in str(error):
-        return "no TLS handshake in time"
+        return "the TLS handshake timed out"
     if isinstance(error, ConnectionAbortedError | ConnectionResetError):
-        return f"it closed the connection instead of shaking hands ({error})"
+        return f"it closed the connection during the TLS handshake ({error})"
     return str(error)
 
 

@@ -10,16 +10,15 @@ from kvnode.ports import Done
 
 
 class PendingRequests:
-    """Requests sent to the peer: numbers them, matches answers, and enforces deadlines.
+    """The requests sent to a peer: assigns their ids, matches responses and enforces deadlines.
 
-    There is no timer per request: ``expire`` is called by the transport's sweep, and looks at the
-    requests only once the earliest deadline has passed.
+    There is no timer per request. The transport calls ``expire`` periodically, and it scans the
+    requests only after the earliest deadline has passed.
     """
 
     __slots__ = ("_earliest", "_last_id", "_waiting", "_written_id")
 
     def __init__(self) -> None:
-        """Start without any."""
         self._waiting: dict[int, tuple[float, Done[Any]]] = {}
         self._last_id = 0
         self._written_id = 0
@@ -29,28 +28,28 @@ class PendingRequests:
         return len(self._waiting)
 
     def add(self, deadline: float, done: Done[Any]) -> int:
-        """Start a request; returns its number. ``done`` is called exactly once, by one of the below."""
+        """Register a request and return its id. ``done`` is called exactly once, unless it is withdrawn."""
         self._last_id += 1
         self._waiting[self._last_id] = (deadline, done)
         self._earliest = min(self._earliest, deadline)
         return self._last_id
 
     def withdraw(self, request_id: int) -> None:
-        """Forget a request whose frame could not be made; its ``done`` is not called."""
+        """Drop a request that could not be encoded, without calling its callback."""
         del self._waiting[request_id]
 
     def mark_written(self) -> None:
-        """All requests so far were written to the socket, so they may have taken effect."""
+        """Record that all requests so far were written to the socket and may therefore take effect."""
         self._written_id = self._last_id
 
     def answer(self, request_id: Any, value: Any, error: KvnodeError | None) -> None:
-        """The peer answered. An unknown number is ignored: the request may have timed out."""
+        """Complete a request with the peer's response. An unknown id is ignored: it may have timed out."""
         found = self._waiting.pop(request_id, None)
         if found is not None:
             found[1](None if error is not None else value, error)
 
     def expire(self, now: float) -> int:
-        """End all requests whose deadline has passed with ``Timeout``; returns how many."""
+        """Fail the requests whose deadline has passed with ``Timeout``, and return how many there were."""
         if now < self._earliest:
             return 0
         expired = [(i, done) for i, (deadline, done) in self._waiting.items() if deadline <= now]
@@ -58,11 +57,13 @@ class PendingRequests:
             del self._waiting[request_id]
         self._earliest = min((d for d, _ in self._waiting.values()), default=float("inf"))
         for _, done in expired:
-            done(None, Timeout("the peer did not answer in time", took_effect="unknown"))
+            done(None, Timeout("the peer did not respond in time", took_effect="unknown"))
         return len(expired)
 
     def break_off(self, reason: str) -> None:
-        """The connection is lost: fail all requests; the errors say which may have taken effect (RC-58)."""
+        """Fail all requests after a disconnect. Each error states whether it may have taken effect
+        (RC-58).
+        """
         waiting, self._waiting = self._waiting, {}
         self._earliest = float("inf")
         for request_id, (_, done) in waiting.items():
@@ -71,9 +72,9 @@ class PendingRequests:
 
 
 class Responder:
-    """Answers one request of the peer: the ``reply`` and ``fail`` that the handler gets.
+    """Sends the response to one peer request, through ``reply`` or ``fail``.
 
-    They may be called at any later time; when the connection is gone by then, nothing is sent.
+    They can be called at any later time. If the connection is closed by then, nothing is sent.
     """
 
     __slots__ = ("_request_id", "_send")
@@ -81,24 +82,24 @@ class Responder:
     def __init__(
         self, request_id: int, send: Callable[[int, Any, KvnodeError | None], None]
     ) -> None:
-        """``send`` writes the answer to the connection, if it still exists."""
+        """Create the responder. ``send`` writes the response if the connection is still open."""
         self._request_id = request_id
         self._send: Callable[[int, Any, KvnodeError | None], None] | None = send
 
     def reply(self, value: Any) -> None:
-        """Responder with plain data.
+        """Respond with plain data.
 
         Raises:
-            LocalProtocolError: The request was answered before.
+            LocalProtocolError: A response was already sent.
         """
-        self._answer(value, None)
+        self._respond(value, None)
 
     def fail(self, error: KvnodeError) -> None:
-        """Responder with an error. Raises as ``reply`` does."""
-        self._answer(None, error)
+        """Respond with an error. Raises ``LocalProtocolError`` if a response was already sent."""
+        self._respond(None, error)
 
-    def _answer(self, value: Any, error: KvnodeError | None) -> None:
+    def _respond(self, value: Any, error: KvnodeError | None) -> None:
         send, self._send = self._send, None
         if send is None:
-            raise LocalProtocolError("a request was answered twice")
+            raise LocalProtocolError("responded to a request twice")
         send(self._request_id, value, error)

@@ -1,9 +1,9 @@
-"""Resolves names to socket addresses, again for each connection (RC-53), outside of the event loop.
+"""Resolves host names outside the event loop, again for every connection (RC-53).
 
-``getaddrinfo`` honours /etc/hosts and the search path, but it blocks and cannot be interrupted, for
-tens of seconds when a name server is silent. Each look-up therefore runs in a daemon thread of its
-own: it neither blocks the loop's thread pool nor delays the end of the process. Look-ups for the same name
-share one thread, and their number is bounded.
+``getaddrinfo`` honors /etc/hosts and the search path, but it cannot be interrupted and blocks for tens
+of seconds if a name server is down. Each lookup therefore runs in its own daemon thread, where it
+neither occupies the loop's thread pool nor delays process exit. Concurrent lookups of one name share a
+thread, and the number of threads is limited.
 """
 
 from __future__ import annotations
@@ -19,24 +19,23 @@ from kvnode.net.addresses import Address, is_ip, parse_address
 
 LOOKUPS_MAX: Final = 32
 CANDIDATES_MAX: Final = 8
-"""Places where a peer is looked for."""
+"""Maximum number of addresses tried for one peer."""
 
 Resolve = Callable[[Address], Awaitable[list[Address]]]
 """Returns the IP addresses of a host, preferred ones first, each with the port."""
 
 
 class ThreadResolver:
-    """``getaddrinfo`` with bounds. Owned by one loop."""
+    """Runs ``getaddrinfo`` in a limited number of threads. Belongs to one event loop."""
 
     def __init__(self) -> None:
-        """Start without any look-up."""
         self._waiting: dict[str, asyncio.Future[list[str] | OSError]] = {}
 
     async def __call__(self, address: Address) -> list[Address]:
-        """Return the IPs of ``address.host``; never empty. The caller bounds the time.
+        """Return the IP addresses of ``address.host``, at least one. The caller applies the timeout.
 
         Raises:
-            PeerUnreachable: Unknown name, or too many look-ups are stuck already.
+            PeerUnreachable: The name is unknown, or too many lookups are pending.
         """
         if is_ip(address.host):
             return [address]
@@ -51,7 +50,7 @@ class ThreadResolver:
             return future
         if len(self._waiting) >= LOOKUPS_MAX:
             raise PeerUnreachable(
-                f"cannot resolve {host}: {LOOKUPS_MAX} look-ups are stuck", took_effect="no"
+                f"cannot resolve {host}: {LOOKUPS_MAX} lookups are stuck", took_effect="no"
             )
         loop = asyncio.get_running_loop()
         future = self._waiting[host] = loop.create_future()
@@ -66,7 +65,7 @@ class ThreadResolver:
             try:
                 loop.call_soon_threadsafe(finish, result)
             except RuntimeError:
-                return  # the loop was closed meanwhile; nobody waits any more
+                return  # the loop has been closed, so no caller is waiting
 
         threading.Thread(target=work, name=f"resolve-{host}"[:15], daemon=True).start()
         return future
@@ -83,7 +82,7 @@ def _getaddrinfo(host: str) -> list[str] | OSError:
 
 
 def parse_candidates(texts: tuple[str, ...]) -> list[Address]:
-    """Parse the places where a peer may be; malformed ones and repetitions are left out."""
+    """Parse a peer's candidate addresses, skipping malformed ones and duplicates."""
     found: dict[Address, None] = {}
     for text in texts:
         try:

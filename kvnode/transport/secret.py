@@ -1,28 +1,29 @@
-"""The peer secret: both ends prove that they know it before either says who it is. Pure but for nonces.
+"""Mutual authentication with the peer secret, before either end reveals its identity. No I/O.
 
-    dialler                                 listener
+    dialer                                  listener
     CHALLENGE  magic, version, nonce d  →
                                         ←   CHALLENGE  magic, version, nonce l
-    PROOF  mac("dialler"), HELLO        →   verified before HELLO is even read
+    PROOF  mac("dialler"), HELLO        →   verified before HELLO is parsed
                                         ←   PROOF  mac("listener"), HELLO or REFUSED
 
-A *mac* is HMAC-SHA256 under the secret over the role of who sends it, both nonces, what TLS knows of this
-very connection (``tls-unique``, empty without TLS), and the frame that it vouches for; a ``HELLO`` names
-cluster, node, lane and the node that is looked for. So nothing that was heard on one connection, or was
-sent by one end, proves anything on another, or for the other end; with TLS a relay proves nothing either.
-Every part is preceded by its length, so that no two lists of parts are the same bytes.
+The MAC is HMAC-SHA256, keyed with the secret, over the sender's role, both nonces, the TLS channel
+binding (``tls-unique``, empty without TLS) and the wrapped frame. A ``HELLO`` includes the cluster, the
+node, the lane and the expected peer. A proof therefore cannot be replayed on another connection or
+reflected to its sender, and with TLS it cannot be relayed either. Each part is length-prefixed, so the
+encoding is unambiguous.
 
-The dialler proves first, so that nobody can get a proof from a listener to test guesses on.
+The dialer proves first, so an attacker cannot obtain a proof from a listener for offline guessing.
 
-Secrets come from a file, one per line. The first proves; all are accepted, and the listener answers with the
-one that the dialler used. The line ``allow-none`` stands for no secret at all; by its means a cluster gets a
-secret, or loses it, node by node (``docs/operations/tls.md``).
+Secrets are read from a file, one per line. The first is used for proofs and all are accepted; the
+listener responds with the one that the dialer used. The line ``allow-none`` stands for no secret, which
+lets a cluster enable or disable the secret one node at a time (``docs/operations/tls.md``).
 
-Version 0.1.0 takes a byte-order mark and quotes for part of the secret. So a node proves with the line as it
-is written, which such a node with the same file accepts, and itself accepts every spelling.
+Version 0.1.0 treats a byte-order mark and quotes as part of the secret. A node therefore proves with
+the line exactly as written, which a 0.1.0 node with the same file accepts, and itself accepts every
+variant.
 
-Without TLS the secret only protects the start of a connection: an attacker who can modify packets can do so
-after the proof as well.
+Without TLS the secret protects only the handshake. An attacker who can modify packets can still alter
+later frames.
 """
 
 from __future__ import annotations
@@ -40,9 +41,11 @@ ALLOW_NONE: Final = "allow-none"
 SECRET_CHARS_MIN: Final = 16
 SECRET_CHARS_MAX: Final = 1024
 MARKED_REMARK: Final = BYTE_ORDER_MARK + "#"
-"""A comment after a byte-order mark: to version 0.1.0 a secret, if it is long enough, so it is accepted."""
+"""A comment after a byte-order mark. Version 0.1.0 reads a long one as a secret, so it is accepted as
+one.
+"""
 SECRETS_MAX: Final = 16
-"""Each failed proof is compared with all."""
+"""Limited because every proof is checked against all secrets."""
 NONCE_BYTES: Final = 32
 MAC_BYTES: Final = 32
 VERSION: Final = 1
@@ -56,38 +59,39 @@ NO_SECRET_HERE: Final = (
     "this node has no peer secret: give it the cluster's --peer-secret-file, or KVNODE_PEER_SECRET"
 )
 WRONG_SECRET: Final = (
-    "the peer secrets differ: some line of --peer-secret-file must be the other node's first one"
+    "the peer secrets differ: --peer-secret-file must contain the other node's first secret"
 )
 BODY_BYTES_MAX: Final = framing.HELLO_BYTES_MAX
 
 
 class Secrets(NamedTuple):
-    """What a node proves with, and what it accepts."""
+    """The secret that a node authenticates with, and the secrets that it accepts."""
 
     proving: bytes | None = None
-    """None: this node introduces itself without a proof."""
+    """None if this node sends its ``Hello`` without a proof."""
     accepted: tuple[bytes, ...] = ()
     none_accepted: bool = True
     """Whether a peer without a proof is accepted."""
 
     def __repr__(self) -> str:
-        """Show their number, never the secrets."""
+        """Show only the number of secrets, never their values."""
         return f"Secrets({len(self.accepted)} accepted, none_accepted={self.none_accepted})"
 
 
 def parse_secrets(text: str, where: str) -> Secrets:
-    """Read secrets, one per line; empty lines and those that begin with ``#`` are skipped.
+    """Parse secrets, one per line. Empty lines and lines that start with ``#`` are skipped.
 
     Raises:
-        SettingError: None in it, too many, or one too short to be one. The text never shows any.
+        SettingError: There is no secret, there are too many, or one has an invalid length. The message
+            never contains a secret.
     """
     lines = [line.strip() for line in text.splitlines()]
     lines = [ALLOW_NONE if line == BYTE_ORDER_MARK + ALLOW_NONE else line for line in lines]
     lines = [
-        line for line in lines if line and not line.startswith("#") and not _is_short_remark(line)
+        line for line in lines if line and not line.startswith("#") and not _is_short_comment(line)
     ]
     if not any(line != ALLOW_NONE for line in lines):
-        raise SettingError(f"{where}: no secret in it; `kvnode tls secret` makes one")
+        raise SettingError(f"{where}: no secret found; create one with `kvnode tls secret`")
     if len(lines) > SECRETS_MAX:
         raise SettingError(f"{where}: {len(lines)} secrets, at most {SECRETS_MAX} are accepted")
     for number, line in enumerate(lines, 1):
@@ -104,68 +108,70 @@ def parse_secrets(text: str, where: str) -> Secrets:
     )
 
 
-def _is_short_remark(line: str) -> bool:
+def _is_short_comment(line: str) -> bool:
     return line.startswith(MARKED_REMARK) and len(line) < SECRET_CHARS_MIN
 
 
 def spellings(secret: bytes) -> tuple[bytes, ...]:
-    """Return a secret as it was written, and as it is written with and without a mark or quotes."""
+    """Return the accepted variants of a secret: as written, bare, with a byte-order mark, and quoted."""
     bare = trim(secret.decode()).encode()
     mark = BYTE_ORDER_MARK.encode()
     return tuple(dict.fromkeys((secret, bare, mark + bare, b'"%b"' % bare, b"'%b'" % bare)))
 
 
 def challenge_frame(nonce: bytes) -> tuple[Any, ...]:
-    """Return the frame that asks the other end for a proof."""
+    """Return the ``CHALLENGE`` frame that requests a proof from the peer."""
     return (framing.CHALLENGE, _MAGIC, VERSION, nonce)
 
 
 def parse_challenge(frame: tuple[Any, ...]) -> bytes:
-    """Return the other end's nonce.
+    """Return the peer's nonce from a ``CHALLENGE`` frame.
 
     Raises:
-        RemoteProtocolError: It is no challenge, or one of a version that this build does not know.
+        RemoteProtocolError: The frame is malformed or has an unsupported version.
     """
     if len(frame) < 4 or frame[0] != framing.CHALLENGE or frame[1] != _MAGIC:
         raise RemoteProtocolError("not a challenge for the peer secret")
     _, _, version, nonce = frame[:4]
     if version != VERSION:
         raise RemoteProtocolError(
-            f"peer secret version {version!r:.20}, this build knows {VERSION}"
+            f"peer secret version {version!r:.20}, this build supports {VERSION}"
         )
     if type(nonce) is not bytes or len(nonce) != NONCE_BYTES:
-        raise RemoteProtocolError("a challenge without a nonce of the right length")
+        raise RemoteProtocolError("the challenge has an invalid nonce")
     return nonce
 
 
 def parse_proof(frame: tuple[Any, ...]) -> tuple[bytes, bytes]:
-    """Return the mac and the frame's body that it vouches for.
+    """Return the MAC and the wrapped frame body from a ``PROOF`` frame.
 
     Raises:
-        RemoteProtocolError: It is no proof.
+        RemoteProtocolError: The frame is malformed.
     """
     if len(frame) != 3 or frame[0] != framing.PROOF:
         raise RemoteProtocolError("not a proof of the peer secret")
     _, mac, body = frame
     if type(mac) is not bytes or len(mac) != MAC_BYTES:
-        raise RemoteProtocolError("a proof without a code of the right length")
+        raise RemoteProtocolError("the proof has an invalid MAC")
     if type(body) is not bytes or not 0 < len(body) <= BODY_BYTES_MAX:
-        raise RemoteProtocolError("a proof without a frame")
+        raise RemoteProtocolError("the proof does not wrap a frame")
     return mac, body
 
 
 class Proof:
-    """One connection's exchange: holds the nonces, makes the own proof, checks the other's."""
+    """The cryptography of one exchange: holds the nonces, creates this end's proof and checks the
+    peer's.
+    """
 
     __slots__ = ("_channel", "_dialed", "_nonce", "_secret", "_secrets", "_theirs")
 
     def __init__(self, secrets: Secrets, *, dialed: bool, channel: bytes) -> None:
-        """Draw a nonce.
+        """Generate this end's nonce.
 
         Args:
-            secrets: As they are now; a later reload does not change this exchange.
-            dialed: Which end this is.
-            channel: TLS's channel binding; empty without TLS.
+            secrets: The current secrets. A later reload does not affect this exchange.
+            dialed: Whether this end is the dialer.
+            channel: The TLS channel binding; empty without TLS.
         """
         self._secrets = secrets
         self._dialed = dialed
@@ -173,17 +179,17 @@ class Proof:
         self._nonce = system.token_bytes(NONCE_BYTES)
         self._theirs: bytes | None = None
         self._secret = secrets.proving if dialed else None
-        """What our own proof is made with; a listener learns it from the dialler's."""
+        """The secret for this end's proof. A listener uses the one that matched the dialer's proof."""
 
     def challenge(self) -> bytes:
-        """Return our challenge, packed."""
+        """Return this end's packed ``CHALLENGE`` frame."""
         return framing.pack_frame(challenge_frame(self._nonce))
 
     def on_challenge(self, frame: tuple[Any, ...]) -> None:
-        """Take the other end's nonce.
+        """Store the peer's nonce.
 
         Raises:
-            RemoteProtocolError: Malformed, or our own nonce came back.
+            RemoteProtocolError: The challenge is malformed, is repeated, or reflects this end's nonce.
         """
         nonce = parse_challenge(frame)
         if self._theirs is not None:
@@ -193,17 +199,17 @@ class Proof:
         self._theirs = nonce
 
     def prove(self, frame: bytes) -> bytes:
-        """Return a packed frame wrapped into our proof, packed."""
-        assert self._secret is not None, "a listener answers a proof, a dialler has a secret"
+        """Wrap a packed frame in a packed ``PROOF`` frame."""
+        assert self._secret is not None, "no secret has been selected"
         body = frame[framing.HEADER_BYTES :]
         mac = self._mac(self._secret, self._dialed, body)
         return framing.pack_frame((framing.PROOF, mac, body), framing.STRANGER_BYTES_MAX)
 
     def check(self, frame: tuple[Any, ...]) -> bytes | None:
-        """Return the body that the other end vouched for, or None when it does not know the secret.
+        """Verify the peer's proof and return the wrapped frame body, or None if the MAC is wrong.
 
         Raises:
-            RemoteProtocolError: Malformed, or before its challenge.
+            RemoteProtocolError: The proof is malformed or arrived before the peer's challenge.
         """
         mac, body = parse_proof(frame)
         if self._theirs is None:
@@ -212,9 +218,8 @@ class Proof:
         if not self._dialed:
             allowed = tuple(chain.from_iterable(map(spellings, self._secrets.accepted)))
         found = None
-        for (
-            secret
-        ) in allowed:  # always all of them, so that the time does not reveal which one matched
+        # Always check every secret, so that timing does not reveal which one matched.
+        for secret in allowed:
             if hmac.compare_digest(mac, self._mac(secret, not self._dialed, body)):
                 found = secret
         if found is None:
@@ -224,11 +229,11 @@ class Proof:
 
     @property
     def is_challenged(self) -> bool:
-        """Whether the other end's nonce is known."""
+        """Whether the peer's nonce has been received."""
         return self._theirs is not None
 
     def _mac(self, secret: bytes, dialed: bool, body: bytes) -> bytes:
-        assert self._theirs is not None, "both nonces are known before any proof"
+        assert self._theirs is not None, "both nonces must be known before any proof"
         nonces = (self._nonce, self._theirs) if self._dialed else (self._theirs, self._nonce)
         role = b"dialler" if dialed else b"listener"
         parts = (_CONTEXT, role, *nonces, self._channel, body)
@@ -237,40 +242,42 @@ class Proof:
 
 
 class Unproven(Exception):
-    """The other end does not prove the peer secret, or this node has none to prove."""
+    """The peer did not prove the peer secret, or it sent a challenge to a node that has no secret."""
 
 
 class SecretExchange:
-    """One end's part in the order above, until both ends trust each other."""
+    """The state of one end of the challenge-response exchange; the module docstring shows the sequence."""
 
     def __init__(self, secrets: Secrets, *, dialed: bool, channel: bytes) -> None:
-        """Arguments as for ``Proof``."""
+        """Create the exchange. The arguments are those of ``Proof``."""
         self._secrets = secrets
         self._dialed = dialed
         self._channel = channel
         self._proof: Proof | None = None
         self._proven = False
-        """The other end knows the secret."""
+        """The peer has proved that it knows the secret."""
 
     @property
     def is_satisfied(self) -> bool:
-        """Whether the other end proved the secret, or was not asked to."""
+        """Whether the peer has proved the secret or was not asked to."""
         return self._proven or self._proof is None
 
     def challenge(self) -> bytes | None:
-        """Return a dialler's first frame, packed; None: without a secret it introduces itself at once."""
+        """Return a dialer's packed challenge, or None if it has no secret and sends ``HELLO`` directly."""
         return None if self._secrets.proving is None else self._begin().challenge()
 
     def on_challenge(self, frame: tuple[Any, ...]) -> bytes | None:
-        """Return a listener's own challenge, packed; None for a dialler, which introduces itself now.
+        """Handle the peer's challenge. Return a listener's own challenge, or None on a dialer.
+
+        A dialer sends its ``HELLO`` next.
 
         Raises:
             Unproven: This node has no secret.
-            RemoteProtocolError: Malformed, or not to be expected here.
+            RemoteProtocolError: The challenge is malformed or unexpected.
         """
         if self._dialed:
             if self._proof is None:
-                raise RemoteProtocolError("a challenge for the peer secret that nobody asked for")
+                raise RemoteProtocolError("unexpected challenge for the peer secret")
             self._proof.on_challenge(frame)
             return None
         if self._proof is not None:
@@ -282,28 +289,28 @@ class SecretExchange:
         return proof.challenge()
 
     def verify(self, frame: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Return the introduction or refusal that a frame is, or that it vouches for.
+        """Verify a handshake frame and return the ``HELLO`` or ``REFUSED``, unwrapped from its proof.
 
         Raises:
-            Unproven: It is an introduction without the proof that is wanted.
-            RemoteProtocolError: Malformed, or not to be expected here.
+            Unproven: A required proof is missing or wrong.
+            RemoteProtocolError: The frame is malformed or unexpected.
         """
         if frame[0] == framing.PROOF:
             if self._proof is None:
-                raise RemoteProtocolError("a proof that nobody asked for")
+                raise RemoteProtocolError("unexpected proof of the peer secret")
             body = self._proof.check(frame)
             if body is None:
                 raise Unproven(WRONG_SECRET)
             self._proven = True
             return framing.unpack_hello_frame(body)
         if self._dialed and self._proof is not None and frame[0] != framing.REFUSED:
-            raise Unproven("the peer introduced itself without a proof of the peer secret")
+            raise Unproven("the peer sent HELLO without a proof of the peer secret")
         if not self._dialed and not self._secrets.none_accepted:
             raise Unproven(NO_PROOF)
         return frame
 
     def vouch(self, frame: bytes) -> bytes:
-        """Wrap a packed introduction or refusal into our proof, when the other end waits for one."""
+        """Wrap a packed ``HELLO`` or ``REFUSED`` frame in a proof, if the peer expects one."""
         proof = self._proof
         if proof is None:
             return frame

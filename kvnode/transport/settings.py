@@ -1,4 +1,4 @@
-"""Limits and time-outs of the transport. The defaults suit nodes in one data centre."""
+"""Limits and timeouts of the transport. The defaults suit nodes in one data center."""
 
 from __future__ import annotations
 
@@ -11,46 +11,51 @@ MIB = 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportSettings:
-    """Bytes, counts and seconds. All bounds are per connection unless they say otherwise."""
+    """Transport limits and timeouts. Limits are per connection unless stated otherwise."""
 
     frame_bytes_max: int = FRAME_BYTES_MAX
-    """Largest frame that is sent or accepted after the introduction."""
+    """Maximum size of a frame after the handshake."""
     fast_bytes_max: int = 1 * MIB
-    """Unsent bytes of a fast lane above which Raft messages are dropped (RC-68)."""
+    """Raft messages are dropped while a fast lane has more unsent bytes than this (RC-68)."""
     bulk_bytes_max: int = UNSENT_BYTES_MAX
-    """The same for a bulk lane; requests are refused with ``Overloaded`` above it. One frame more
-    than this may be held."""
+    """Above this many unsent bytes, a bulk lane drops Raft messages and rejects requests with
+    ``Overloaded``. The buffer can exceed the limit by one frame.
+    """
     requests_max: int = 4096
-    """Requests under way to one peer, and, on the other side, from one connection."""
+    """Maximum number of pending requests, enforced by both the sender and the receiver."""
     asks_max: int = ASKS_MAX
-    """``request_address`` calls under way, in all."""
+    """Maximum number of concurrent ``request_address`` calls per node."""
     accepted_max: int = 512
-    """Accepted connections, in all."""
+    """Maximum number of incoming connections per node."""
     strangers_max: int = 128
-    """Accepted connections that have not introduced themselves; the oldest gives way."""
+    """Maximum number of incoming connections without a ``Hello``. Above it, the oldest is closed."""
     handshakes_max: int = 128
-    """Accepted connections whose TLS handshake is under way; the oldest gives way."""
+    """Maximum number of concurrent incoming TLS handshakes. Above it, the oldest is canceled."""
     resolve_timeout_s: float = 2.0
     connect_timeout_s: float = 1.0
-    """For one IP address; the addresses of a peer are tried side by side."""
+    """Timeout per IP address. A peer's candidate addresses are tried in parallel."""
     greet_timeout_s: float = 2.0
     backoff_min_s: float = 0.05
     backoff_max_s: float = 2.0
-    """Jittered, doubling wait between dials; a peer that dials us ends it."""
+    """Range of the jittered exponential backoff between dials. A connection from the peer resets it."""
     sweep_s: float = 0.05
-    """Resolution of every time-out of requests."""
+    """Interval between checks of request deadlines."""
     ping_s: float = 1.0
     silent_pings_max: int = 4
-    """Silent ping intervals after which a connection is dead. Counted in turns of our own timer, so
-    that a pause of this process closes no connection."""
+    """A connection is dead after more silent ping intervals than this. They are counted by the local
+    timer, so a pause of this process closes no connection.
+    """
     bulk_silent_pings_max: int = 15
-    """The same for bulk lanes, where a full pipe may hold a ping back for long; a write buffer that
-    gets shorter counts as a sign of life, and when the fast lane breaks, the bulk lane is closed too."""
+    """The limit for bulk and snapshot lanes, where queued data can delay a ping. A shrinking write
+    buffer counts as activity, and the bulk lane is also closed when the fast lane breaks.
+    """
     snapshot_window: int = 64
     """Maximum number of unacknowledged snapshot chunks."""
     snapshot_window_bytes: int = 8 * MIB
     """No further chunk is sent while this many bytes are unacknowledged."""
     snapshot_stall_s: float = 30.0
-    """Longest wait for one step of a snapshot stream: a chunk to send, an acknowledgement."""
+    """Timeout for one step of a snapshot stream, such as reading a chunk or receiving an
+    acknowledgement.
+    """
     snapshot_commit_s: float = 120.0
-    """Longest wait for the receiver to make a whole snapshot durable."""
+    """Timeout for the receiver to make the whole snapshot durable."""

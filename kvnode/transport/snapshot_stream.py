@@ -1,4 +1,4 @@
-"""Transfers a snapshot in chunks, on a connection of its own, with back-pressure (RC-41).
+"""Transfers a snapshot in chunks on a dedicated connection, with backpressure (RC-41).
 
     sender                              receiver
     BEGIN term, meta            →       handler.on_snapshot_begin
@@ -6,11 +6,11 @@
     CHUNK number, crc, bytes    →       handler.on_snapshot_chunk … done
                                 ←       ACK number          (the window limits unacknowledged chunks)
     END chunks, bytes           →       handler.on_snapshot_end … done
-                                ←       DONE yes | no, reason   ("yes": all of it is durable)
+                                ←       DONE yes | no, reason   ("yes": the snapshot is durable)
 
-Each chunk carries its CRC-32 and the end their number and length (RC-36), so that a chunk lost or
-duplicated by a bug is found here and not in the store. Any error ends the stream at both ends: it is
-restarted from the first chunk, never resumed.
+Each chunk carries its CRC-32, and END carries the chunk count and total size (RC-36). A chunk that a
+bug loses or duplicates is therefore detected before it reaches the store. Any error aborts the stream
+at both ends. A retry starts again from the first chunk.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from kvnode.transport.connection import Connection
 from kvnode.transport.framing import pack_frame
 
 CHUNK_SLACK_BYTES = 1024
-"""Room for the other fields of a chunk's frame."""
+"""Space reserved for the other fields of a chunk's frame."""
 WIDE_WINDOW_LEVEL: Final = 2
 NARROW_WINDOW: Final = 4
 """A receiver below ``WIDE_WINDOW_LEVEL`` closes the stream when more chunks than this are unacknowledged."""
@@ -40,11 +40,11 @@ class SnapshotSender:
     """The sending end. Call ``run``; the connection calls the other methods."""
 
     def __init__(self, connection: Connection) -> None:
-        """Take over a greeted connection of the snapshot lane."""
+        """Take over an established connection on the snapshot lane."""
         self._connection = connection
         self._settings = connection.hub.settings
         self._changed = asyncio.Event()
-        self._lost = not connection.is_open  # it may have broken since it was dialled
+        self._lost = not connection.is_open  # it may have closed since it was dialed
         self._accepted: tuple[bool, str] | None = None
         self._finished: tuple[bool, str] | None = None
         self._end_sent = False
@@ -61,11 +61,12 @@ class SnapshotSender:
     async def run(
         self, term: int, meta: SnapshotMeta, next_chunk: Callable[[Done[bytes]], None]
     ) -> None:
-        """Stream everything; returns once the peer says that all of it is durable.
+        """Send the whole snapshot, and return once the peer confirms that it is durable.
 
         Raises:
-            PeerUnreachable: Refused, stalled, broken off, or the peer could not store it.
-            KvnodeError: What ``next_chunk`` reported.
+            PeerUnreachable: The stream was rejected, stalled or interrupted, or the peer could not
+                store it.
+            KvnodeError: ``next_chunk`` failed.
         """
         self._send((framing.SNAPSHOT_BEGIN, term, *encode_meta(meta)))
         stall_s = self._settings.snapshot_stall_s
@@ -74,7 +75,7 @@ class SnapshotSender:
         while chunk := await self._next(next_chunk):
             if len(chunk) > self._settings.frame_bytes_max - CHUNK_SLACK_BYTES:
                 raise KvnodeError(f"a snapshot chunk of {len(chunk)} bytes does not fit a frame")
-            await self._until(self._has_room, stall_s)
+            await self._until(self._is_window_open, stall_s)
             self._check(self._finished)
             self._sent += 1
             self._bytes += len(chunk)
@@ -86,7 +87,7 @@ class SnapshotSender:
         self._check(self._finished)
 
     def on_frame(self, frame: tuple[Any, ...]) -> None:
-        """An answer of the receiver."""
+        """Handle a response from the receiver."""
         match frame:
             case (framing.SNAPSHOT_ACCEPTED, bool(ok), str(text)) if self._accepted is None:
                 self._accepted = (ok, text[:200])
@@ -102,11 +103,11 @@ class SnapshotSender:
                     raise RemoteProtocolError("a snapshot was stored before its end was sent")
                 self._finished = (ok, text[:200])
             case _:
-                raise RemoteProtocolError("not an answer to a snapshot stream")
+                raise RemoteProtocolError("unexpected response in a snapshot stream")
         self._changed.set()
 
     def on_lost(self) -> None:
-        """The connection is gone."""
+        """Wake ``run`` so that it fails, because the connection was lost."""
         self._lost = True
         self._changed.set()
 
@@ -114,7 +115,7 @@ class SnapshotSender:
         self._connection.send(pack_frame(frame, self._settings.frame_bytes_max))
 
     async def _next(self, next_chunk: Callable[[Done[bytes]], None]) -> bytes:
-        """Ask the driver for a chunk; gives up when the peer or the connection does."""
+        """Get the next chunk from the driver. Fails early if the peer aborts or the connection is lost."""
         given: list[bytes | KvnodeError] = []
 
         def done(chunk: bytes | None, error: KvnodeError | None) -> None:
@@ -130,28 +131,28 @@ class SnapshotSender:
         return chunk
 
     async def _until(self, ready: Callable[[], bool], timeout_s: float) -> None:
-        """Wait until ``ready`` or until the peer ended the stream; each event starts the time again."""
+        """Wait until ``ready()`` is true or the peer ends the stream. Every event restarts the timeout."""
         while not (ready() or self._finished is not None):
             if self._lost:
-                raise PeerUnreachable(f"snapshot broken off: {self._connection.reason}")
+                raise PeerUnreachable(f"snapshot transfer interrupted: {self._connection.reason}")
             self._changed.clear()
             try:
                 async with asyncio.timeout(timeout_s):
                     await self._changed.wait()
             except TimeoutError as error:
-                raise PeerUnreachable(f"the snapshot stood still for {timeout_s} s") from error
+                raise PeerUnreachable(f"snapshot transfer stalled for {timeout_s} s") from error
 
-    def _has_room(self) -> bool:
+    def _is_window_open(self) -> bool:
         sizes = self._unacknowledged
         return len(sizes) < self._window and sum(sizes) < self._settings.snapshot_window_bytes
 
     def _check(self, verdict: tuple[bool, str] | None) -> None:
         if verdict is not None and not verdict[0]:
-            raise PeerUnreachable(f"the peer refused the snapshot: {verdict[1]}")
+            raise PeerUnreachable(f"the peer rejected the snapshot: {verdict[1]}")
 
 
 class SnapshotReceiver:
-    """The receiving end: hands one chunk at a time to the handler and acknowledges it when done."""
+    """The receiving end. It passes one chunk at a time to the handler and acknowledges it once stored."""
 
     def __init__(
         self,
@@ -160,7 +161,7 @@ class SnapshotReceiver:
         handler: TransportHandler,
         finished: Callable[[SnapshotReceiver, bool], None],
     ) -> None:
-        """``finished`` is called exactly once: the stream is over, whether well or not."""
+        """Create the receiver. ``finished`` is called exactly once, with whether the stream succeeded."""
         self.connection = connection
         self.sender = sender
         self.term = 0
@@ -179,10 +180,10 @@ class SnapshotReceiver:
         self._written = 0
 
     def begin(self, frame: tuple[Any, ...], refusal: str) -> None:
-        """Handle the opening frame; ``refusal`` is the transport's own reason against it, or empty.
+        """Handle the BEGIN frame. A non-empty ``refusal`` rejects the stream with that reason.
 
         Raises:
-            RemoteProtocolError: Malformed.
+            RemoteProtocolError: The frame is malformed.
         """
         _, term, *raw_meta = frame
         if type(term) is not int or not 0 <= term < INT_LIMIT:
@@ -190,20 +191,20 @@ class SnapshotReceiver:
         meta = decode_meta(tuple(raw_meta))
         self.term = term
         if not refusal and not self._handler.on_snapshot_begin(self.sender, term, meta):
-            refusal = "not wanted now"
+            refusal = "not accepting a snapshot now"
         if refusal:
             self._over = True
             self._send((framing.SNAPSHOT_ACCEPTED, False, refusal))
-            self.connection.close(f"snapshot refused: {refusal}")
+            self.connection.close(f"snapshot rejected: {refusal}")
             self._finished(self, False)
         else:
             self._begun = True
             self._send((framing.SNAPSHOT_ACCEPTED, True, ""))
 
     def on_frame(self, frame: tuple[Any, ...]) -> None:
-        """A chunk, or the end."""
+        """Handle a CHUNK or END frame."""
         if self._over or self._end_seen:
-            raise RemoteProtocolError("the snapshot stream is over")
+            raise RemoteProtocolError("the snapshot stream has already ended")
         match frame:
             case (framing.SNAPSHOT_CHUNK, int(number), int(crc), bytes(chunk)):
                 self._on_chunk(number, crc, chunk)
@@ -211,12 +212,12 @@ class SnapshotReceiver:
                 if count != self._received or length != self._bytes:
                     raise RemoteProtocolError("the snapshot stream is not complete")
                 self._end_seen = True
-                self._go_on()
+                self._deliver_next()
             case _:
                 raise RemoteProtocolError("not part of a snapshot stream")
 
     def on_lost(self) -> None:
-        """The connection is lost: discard what was received."""
+        """Discard the received data, because the connection was lost."""
         if not self._over:
             self._fail("")
 
@@ -229,14 +230,14 @@ class SnapshotReceiver:
         ):
             raise RemoteProtocolError(f"snapshot chunk {number} exceeds the window")
         if not chunk or crc32(chunk) != crc:
-            raise RemoteProtocolError(f"snapshot chunk {number} was damaged on its way")
+            raise RemoteProtocolError(f"snapshot chunk {number} was corrupted in transit")
         self._received = number
         self._bytes += len(chunk)
         self._waiting.append(chunk)
-        self._go_on()
+        self._deliver_next()
 
-    def _go_on(self) -> None:
-        """Give the next piece to the handler, unless it still has one."""
+    def _deliver_next(self) -> None:
+        """Pass the next chunk, or the end of the stream, to the handler unless it is busy."""
         if self._busy or self._over:
             return
         if self._waiting:
@@ -255,7 +256,7 @@ class SnapshotReceiver:
             return
         self._written += 1
         self._send((framing.SNAPSHOT_ACK, self._written))
-        self._go_on()
+        self._deliver_next()
 
     def _end_done(self, error: KvnodeError | None) -> None:
         if self._over:
@@ -268,7 +269,7 @@ class SnapshotReceiver:
         self._finished(self, error is None)
 
     def _fail(self, text: str) -> None:
-        """Forget the stream; the peer is told ``text`` when the connection still stands."""
+        """Abort the stream, and send ``text`` to the peer if the connection is still open."""
         self._over = True
         self._waiting.clear()
         self._send((framing.SNAPSHOT_DONE, False, text[:200]))
@@ -282,4 +283,4 @@ class SnapshotReceiver:
 
 
 def _ignore(_: KvnodeError | None) -> None:
-    """Nobody has to be told about the end of a broken stream."""
+    """Ignore the result of discarding an aborted stream."""

@@ -1,7 +1,7 @@
-"""``TcpTransport``: the transport of real nodes, which ties connections, peers and the driver together.
+"""``TcpTransport``, the production transport, which connects peers and connections to the driver.
 
-What is bounded and which Raft messages are listened to is decided here; who may connect, in ``admission``.
-How bytes move is the business of ``connection``, how a peer is kept that of ``peer``.
+This module enforces the limits and decides which Raft messages are delivered. ``admission`` decides
+which nodes may connect, ``connection`` handles the bytes, and ``peer`` handles reconnecting.
 """
 
 from __future__ import annotations
@@ -43,20 +43,20 @@ from kvnode.transport.snapshot_stream import SnapshotReceiver
 NO_SECRETS = Secrets()
 
 
-def _nobody_removed(_: NodeId) -> bool:
+def _never_removed(_: NodeId) -> bool:
     return False
 
 
 class TcpTransport:
-    """A ``kvnode.ports.Transport`` over TCP. Owned by one loop; nothing here is thread-safe.
+    """A ``kvnode.ports.Transport`` over TCP. It belongs to one event loop and is not thread-safe.
 
     Attributes:
-        handler: The driver. Set before ``start``.
-        is_removed, is_rolled_back: Judge incarnations (RC-47, RC-54); set by the driver, cheap.
+        handler: The driver. Must be set before ``start``.
+        is_removed, is_rolled_back: Cheap checks of a peer, set by the driver (RC-47, RC-54).
         metrics: Counters.
-        secrets: The peer secrets; new ones count from the next connection on.
-        tls: Certificates, or None.
-        port: The port that is listened on, once started.
+        secrets: The peer secrets. A change applies to new connections only.
+        tls: The TLS configuration, or None.
+        port: The bound port, set by ``start``.
     """
 
     def __init__(
@@ -73,23 +73,23 @@ class TcpTransport:
         secrets: Secrets = NO_SECRETS,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
-        """Make a transport that neither listens nor dials yet.
+        """Create the transport. It does not listen until ``start`` is called.
 
         Args:
-            hello: How the node introduces itself. When ``hello.address`` ends in ``:0`` the port that
-                ``start`` finds is put there.
+            hello: This node's ``Hello``. If its address ends in ``:0``, ``start`` fills in the bound
+                port.
             bind_host: Address to listen on.
-            bind_port: Port to listen on; 0 takes a free one.
-            handler: The driver; may be set later.
-            rng: Jitter of the back-off.
-            settings: Bounds and times.
-            resolve: Looks names up; the default asks ``getaddrinfo`` in threads.
-            tls: Certificates; None: plain connections.
-            secrets: What peers have to prove, and what we prove to them.
-            loop: The running loop by default.
+            bind_port: Port to listen on; 0 picks a free one.
+            handler: The driver. Can be set later.
+            rng: Source of the backoff jitter.
+            settings: Limits and timeouts.
+            resolve: Resolves host names. The default runs ``getaddrinfo`` in threads.
+            tls: The TLS configuration, or None for plaintext connections.
+            secrets: The peer secrets to prove and to accept.
+            loop: The event loop. Defaults to the running one.
 
         Raises:
-            LocalProtocolError: No peer would accept this introduction: a text is too long.
+            LocalProtocolError: Peers would reject ``hello``, for example because a string is too long.
         """
         self.loop = loop or asyncio.get_running_loop()
         self.handler = handler
@@ -100,7 +100,7 @@ class TcpTransport:
         self.dialer = Dialer(self, resolve or ThreadResolver(), tls)
         self.reports = Reports(self.loop.time)
         self.metrics = self.reports.metrics
-        self.is_removed: Callable[[NodeId], bool] = _nobody_removed
+        self.is_removed: Callable[[NodeId], bool] = _never_removed
         self.is_rolled_back: Callable[[Hello], bool] = lambda _hello: False
         self.port = 0
         check_hello(hello)
@@ -120,15 +120,15 @@ class TcpTransport:
         self._next_ping_at = 0.0
         self._closing = False
 
-    # --- life -------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Start to listen.
+        """Start listening.
 
         Raises:
             OSError: The address cannot be bound.
         """
-        assert self.handler is not None, "the driver must be known before anything arrives"
+        assert self.handler is not None, "the handler must be set before start"
         assert not self.port, "started twice"
         self._listener = (
             PlainListener(lambda: Connection(self))
@@ -151,7 +151,7 @@ class TcpTransport:
         if self._listener is not None:
             self._listener.close()
         if isinstance(self._listener, TlsListener):
-            await self._listener.wait_closed()  # a handshake may still end in a connection
+            await self._listener.wait_closed()  # a handshake may still produce a connection
         peers, self._peers = list(self._peers.values()), {}
         for peer in peers:
             await peer.close()
@@ -160,7 +160,7 @@ class TcpTransport:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         for _ in range(3):
-            await asyncio.sleep(0)  # connections that are just being accepted appear
+            await asyncio.sleep(0)  # let connections that are being accepted register
         for connection in list(self._connections):
             connection.close("this node is stopping")
         await self._all_closed()
@@ -177,7 +177,7 @@ class TcpTransport:
 
     @property
     def hello(self) -> Hello:
-        """How this node introduces itself; setting it tells everyone who is connected."""
+        """This node's ``Hello``. Setting it sends the new value to all connected peers."""
         return self._hello
 
     @hello.setter
@@ -199,7 +199,7 @@ class TcpTransport:
     # --- Transport --------------------------------------------------------------------------------
 
     def set_peers(self, peers: Mapping[NodeId, tuple[str, ...]]) -> None:
-        """See ``kvnode.ports.Transport``. Our own id is skipped."""
+        """Set the peers to stay connected to, ignoring this node's id; see ``kvnode.ports.Transport``."""
         for node_id in [n for n in self._peers if n not in peers]:
             _ = self.spawn(self._peers.pop(node_id).close(), f"close {node_id}")
         for node_id, addresses in peers.items():
@@ -212,7 +212,7 @@ class TcpTransport:
                 peer.set_addresses(addresses)
 
     def send(self, to: NodeId, messages: Sequence[Message]) -> None:
-        """See ``kvnode.ports.Transport``."""
+        """Send Raft messages, each on its lane; see ``kvnode.ports.Transport``."""
         peer = self._peers.get(to)
         if peer is None:
             self.metrics.peer(to).dropped += len(messages)
@@ -233,8 +233,10 @@ class TcpTransport:
     def request(
         self, to: NodeId, method: str, payload: Any, timeout_s: float, done: Done[Any]
     ) -> None:
-        """See ``kvnode.ports.Transport``. Also: ``Overloaded`` when too much is under way to the peer;
-        ``LocalProtocolError`` when the payload cannot be sent.
+        """Send a request to a peer; see ``kvnode.ports.Transport``.
+
+        It can also fail with ``Overloaded`` if too much is pending for the peer, or with
+        ``LocalProtocolError`` if the payload cannot be encoded.
         """
         peer = self._peers.get(to)
         connection = None if peer is None else peer.bulk.connection
@@ -245,7 +247,7 @@ class TcpTransport:
             len(connection.asked) >= self.settings.requests_max
             or connection.write_buffer_size() > self.settings.bulk_bytes_max
         ):
-            error = Overloaded(f"too many requests are under way to {to}")
+            error = Overloaded(f"too many pending requests to {to}")
         else:
             try:
                 connection.request(method, payload, self.loop.time() + timeout_s, done)
@@ -263,9 +265,10 @@ class TcpTransport:
         timeout_s: float,
         done: Done[tuple[Hello, Any]],
     ) -> None:
-        """See ``kvnode.ports.Transport``. Asking oneself works. Also: ``Overloaded``;
-        ``PeerUnreachable`` with "no" for a text that is no address; ``Timeout`` with "no" while the
-        request had not been written.
+        """Send a request to an address, which may be this node's own; see ``kvnode.ports.Transport``.
+
+        It can also fail with ``Overloaded``. ``took_effect`` is "no" for an invalid address
+        (``PeerUnreachable``) and for a ``Timeout`` before the request was written.
         """
         error: KvnodeError
         try:
@@ -281,7 +284,7 @@ class TcpTransport:
                 )
                 task.add_done_callback(self._asked)
                 return
-            error = Overloaded("too many addresses are being asked")
+            error = Overloaded("too many pending requests to addresses")
         self.loop.call_soon(done, None, error)
 
     def send_snapshot(
@@ -292,13 +295,15 @@ class TcpTransport:
         next_chunk: Callable[[Done[bytes]], None],
         done: Callable[[KvnodeError | None], None],
     ) -> None:
-        """See ``kvnode.ports.Transport``. One stream per peer: a second one is ``Overloaded``."""
+        """Stream a snapshot; see ``kvnode.ports.Transport``. A second stream to a peer gets
+        ``Overloaded``.
+        """
         peer = self._peers.get(to)
         error: KvnodeError
         if peer is None or self._closing:
             error = PeerUnreachable(f"not connected to {to}", took_effect="no")
         elif to in self._streaming:
-            error = Overloaded(f"a snapshot is on its way to {to} already")
+            error = Overloaded(f"a snapshot is already being sent to {to}")
         else:
             self._streaming.add(to)
 
@@ -314,40 +319,41 @@ class TcpTransport:
         self.loop.call_soon(done, error)
 
     def connected(self) -> Mapping[NodeId, bool]:
-        """See ``kvnode.ports.Transport``: true when both lanes are up."""
+        """Return for each peer whether both lanes are up; see ``kvnode.ports.Transport``."""
         return {node_id: peer.is_connected for node_id, peer in self._peers.items()}
 
     def _asked(self, _: object) -> None:
         self._asks -= 1
 
-    # --- out --------------------------------------------------------------------------------------
+    # --- sending ----------------------------------------------------------------------------------
 
     def _send(self, peer: Peer, lane: PeerLane, messages: list[tuple[Any, ...]]) -> None:
         for frame, count in pack_messages(messages, self.settings.frame_bytes_max):
             if frame:
                 lane.send(frame, count)
                 continue
-            # Treated like a broken connection: the driver then tries another way.
+            # Report it like a broken connection, so that the leader sends less or falls back to a
+            # snapshot.
             peer.counters.dropped += count
             self.reports.message_unsendable(peer.node_id)
             self.loop.call_soon(self.lane_down, peer.node_id)
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Start a task that this transport owns: its failure is reported, ``close`` ends it."""
+        """Start a task that this transport owns: a failure is reported, and ``close`` cancels it."""
         task = self.loop.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._reap)
         return task
 
     def lane_down(self, node_id: NodeId) -> None:
-        """A lane of a peer broke or is full."""
+        """Notify the driver that a lane to a peer broke or is full."""
         if not self._closing and self.handler is not None:
             self.handler.on_unreachable(node_id)
 
-    # --- Hub: what connections tell ---------------------------------------------------------------
+    # --- Hub: callbacks from connections ----------------------------------------------------------
 
     def opened(self, connection: Connection) -> None:
-        """Count connections, and close some strangers when there are too many."""
+        """Register a new connection and enforce the limits on incoming ones."""
         self._connections[connection] = None
         if connection.dialed:
             return
@@ -361,7 +367,7 @@ class TcpTransport:
             self._drop_stranger(next(iter(self._strangers)), "too many connections")
 
     def lost(self, connection: Connection) -> None:
-        """Forget the connection."""
+        """Unregister a closed connection."""
         self._connections.pop(connection, None)
         self._strangers.pop(connection, None)
         if not connection.dialed:
@@ -370,7 +376,7 @@ class TcpTransport:
             self._boots.leave(connection.peer)
 
     def greet(self, connection: Connection, greeting: Greeting) -> tuple[Refusal, str] | None:
-        """Admit or refuse an introduction, and remember the boot number of those admitted."""
+        """Accept or reject a peer's ``Hello``, and record the boot number of an accepted peer."""
         theirs = greeting.hello
         refusal = None if connection.dialed else misdirected(self._hello, greeting)
         refusal = refusal or judge(
@@ -381,7 +387,7 @@ class TcpTransport:
             removed=self.is_removed(theirs.node_id),
             rolled_back=self.is_rolled_back(theirs),
         )
-        if self.tls is not None and not connection.dialed:  # a dialler checked the name it dialled
+        if self.tls is not None and not connection.dialed:  # a dialer has checked the name already
             refusal = self.tls.judge(connection.certificate, theirs) or refusal
         if refusal is None:
             if connection.peer is None:
@@ -393,7 +399,7 @@ class TcpTransport:
         return refusal
 
     def greeted(self, connection: Connection) -> None:
-        """A peer is known now, or its introduction changed."""
+        """Handle an accepted ``Hello``: close connections of older processes and notify the driver."""
         theirs = connection.peer
         assert theirs is not None, "greeted"
         self._strangers.pop(connection, None)
@@ -401,40 +407,40 @@ class TcpTransport:
         connection.counters = self.metrics.peer(theirs.node_id)
         for other in list(self._connections):
             if other.peer is not None and self._boots.is_outdated(other.peer):
-                other.abort("a newer process of the same node appeared")
+                other.abort("a newer process of the same node has connected")
         if theirs.node_id == self._hello.node_id:
             return
         peer = self._peers.get(theirs.node_id)
         if peer is not None and not connection.dialed:
-            peer.nudge()  # it is up: no need to wait for the back-off
+            peer.nudge()  # the peer is up, so skip the backoff
         if self.handler is not None and not self._closing:
             self.handler.on_peer_hello(theirs)
 
     def refused(self, connection: Connection, refused: Refused, *, proven: bool) -> None:
-        """A peer refused us.
+        """Handle a rejection by a peer.
 
-        The refusals "removed" and "rolled back" count only from this node's own cluster (without one: from
-        any), and only where *we* dialled (RC-47): a node that just connects, or lacks the secret, cannot
-        make this one give up its data. Any refusal from a cluster that was recovered from ours counts as
-        "removed".
+        "removed" and "rolled back" are trusted only on connections that *this node* dialed, and only
+        from its own cluster, or from any cluster while it has none (RC-47). A node that merely
+        connects, or lacks the secret, therefore cannot make this one give up its data. Any rejection
+        from a cluster that was recovered from this node's cluster counts as "removed".
         """
         self.reports.refused_by_peer(connection.host, connection.expected, refused)
-        said_by = refused.cluster_id if connection.dialed and proven else ""
-        if not said_by:
+        their_cluster = refused.cluster_id if connection.dialed and proven else ""
+        if not their_cluster:
             return
         ours = self._hello.cluster_id
-        is_replaced = is_successor(said_by, ours)
-        if not is_replaced and ours not in ("", said_by):
-            self.reports.other_cluster(connection.host, said_by, ours)
+        is_replaced = is_successor(their_cluster, ours)
+        if not is_replaced and ours not in ("", their_cluster):
+            self.reports.other_cluster(connection.host, their_cluster, ours)
             return
         assert self.handler is not None, "started"
         if is_replaced or refused.refusal is Refusal.REMOVED:
-            self.handler.on_removed(said_by)
+            self.handler.on_removed(their_cluster)
         elif refused.refusal is Refusal.ROLLED_BACK:
             self.handler.on_rolled_back()
 
     def raft_frame(self, connection: Connection, frame: tuple[Any, ...]) -> None:
-        """Hand Raft messages of our own cluster to the driver."""
+        """Decode Raft messages and deliver them to the driver, unless they come from another cluster."""
         sender = connection.peer
         assert sender is not None, "greeted"
         assert self.handler is not None, "started"
@@ -452,7 +458,7 @@ class TcpTransport:
     def requested(
         self, connection: Connection, method: str, payload: Any, answer: Responder
     ) -> None:
-        """Hand a request to the driver."""
+        """Pass a peer's request to the driver."""
         assert connection.peer is not None, "greeted"
         assert self.handler is not None, "started"
         if self._closing:
@@ -467,19 +473,19 @@ class TcpTransport:
         assert self.handler is not None, "started"
         refusal = ""
         if self._closing or not self._listens_to(sender):
-            refusal = "not of the receiver's cluster"
+            refusal = "the sender is not in the receiver's cluster"
         elif self._incoming is not None:
             refusal = f"a snapshot from {self._incoming.sender.node_id} is being received"
             if self._incoming.sender.node_id == sender.node_id:
-                # Its sender has given up on it: close it, so that the next attempt can start.
-                self._incoming.connection.abort("a newer stream of the same sender")
+                # The sender has abandoned that stream. Close it so that the next attempt can start.
+                self._incoming.connection.abort("replaced by a newer stream from the same sender")
         incoming = SnapshotReceiver(connection, sender, self.handler, self._stream_finished)
         incoming.begin(frame, refusal)
         if connection.is_open and not refusal:
             self._incoming = incoming
         return incoming
 
-    # --- inside -----------------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------------
 
     def _listens_to(self, sender: Hello) -> bool:
         ours = self._hello.cluster_id
@@ -494,14 +500,14 @@ class TcpTransport:
         self.metrics.snapshots_received += ok
 
     def _make_tls_listener(self, tls: PeerTls) -> TlsListener:
-        def tell_plain() -> bytes:
+        def plaintext_rejection() -> bytes:
             return pack_frame(refused_frame(Refusal.TLS, PLAIN_REFUSED, self._hello))
 
         return TlsListener(
             tls.server,
             lambda: Connection(self),
             self.reports.handshake_failed,
-            plain_answer=tell_plain,
+            plain_answer=plaintext_rejection,
             allow_plain=lambda: not tls.required,
             handshake_timeout_s=self.settings.greet_timeout_s,
             shutdown_timeout_s=self.settings.greet_timeout_s,
@@ -525,7 +531,9 @@ class TcpTransport:
             )
 
     def _sweep(self) -> None:
-        """The only timer: checks deadlines each time, pings and removed nodes once per ping interval."""
+        """Check deadlines, and once per ping interval also liveness and removals. This is the only
+        timer.
+        """
         now = self.loop.time()
         self._timer = self.loop.call_later(self.settings.sweep_s, self._sweep)
         pinging = now >= self._next_ping_at
@@ -535,7 +543,7 @@ class TcpTransport:
             if connection.asked:
                 self.metrics.requests_timed_out += connection.asked.expire(now)
             if connection.deadline <= now:
-                self._drop_stranger(connection, "no introduction, or no end, in time")
+                self._drop_stranger(connection, "the handshake or close timed out")
             elif pinging and connection.is_greeted:
                 self._watch(connection)
 
@@ -543,6 +551,6 @@ class TcpTransport:
         peer = connection.peer
         assert peer is not None, "greeted"
         if not connection.dialed and self._hello.cluster_id and self.is_removed(peer.node_id):
-            connection.refuse(Refusal.REMOVED, "this incarnation was removed from the cluster")
+            connection.refuse(Refusal.REMOVED, "this node id was removed from the cluster")
         else:
             connection.check_alive()

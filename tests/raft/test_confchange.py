@@ -114,7 +114,7 @@ def test_no_change_before_the_terms_first_commit() -> None:
     cluster.pump(leader)
     while leader.raw.role is not Role.LEADER:
         cluster.deliver(cluster.network.pop(0))
-    with pytest.raises(MembershipRefused, match="no committed entry"):
+    with pytest.raises(MembershipRefused, match="has not committed an entry"):
         remove(leader, 3)
     cluster.settle()
     remove(leader, 3)

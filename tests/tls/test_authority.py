@@ -36,7 +36,7 @@ def test_a_node_needs_a_name_and_a_client_none():
 def test_a_ca_must_be_one():
     with pytest.raises(BadRequest):
         make_certificate(Pair(b"x", b"y"), "n", ("h",))
-    with pytest.raises(BadRequest, match="does not belong"):
+    with pytest.raises(BadRequest, match="does not match"):
         make_certificate(Pair(ca().cert, ca("second").key), "n", ("h",))
 
 

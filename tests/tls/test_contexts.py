@@ -75,20 +75,20 @@ def test_a_file_that_windows_saved_is_named_with_the_reason(files):
 def test_the_key_of_another_certificate_is_refused(files):
     other = make_certificate(ca(), "other", HOSTS)
     Path(files.key).write_bytes(other.key)
-    assert "does not belong" in refused(files)
+    assert "does not match" in refused(files)
 
 
 def test_a_certificate_of_another_ca_is_refused(files):
     files.trust("second")
     text = refused(files)
-    assert "is not accepted under --tls-ca-file" in text
+    assert "cannot be verified with --tls-ca-file" in text
     assert "unable to get local issuer" in text
 
 
 def test_a_certificate_for_clients_only_is_refused(files):
     """It could dial, and nobody could dial it."""
     files.issue(server=False)
-    assert "for servers and for clients" in refused(files)
+    assert "for both server and client authentication" in refused(files)
 
 
 def test_rubbish_is_refused(files):

@@ -65,7 +65,7 @@ def test_a_broken_pair_is_refused_once_and_the_old_one_stays(files):
     assert watched.value is before
     assert watched.failures == 1
     assert [entry["event"] for entry in logs] == ["reload_refused"]
-    assert "does not belong" in logs[0]["error"]
+    assert "does not match" in logs[0]["error"]
     Path(files.key).write_bytes(pair.key)
     assert watched.refresh() is True
 

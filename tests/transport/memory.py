@@ -93,7 +93,7 @@ class MemoryTransport:
 
     def start(self) -> None:
         """Become reachable at ``hello.address``; a former node there is forgotten."""
-        assert self.handler is not None, "the driver must be known before anything arrives"
+        assert self.handler is not None, "the handler must be set before start"
         self._up = True
         self.network.by_address[self._hello.address] = self
 
@@ -259,7 +259,7 @@ class MemoryTransport:
         self._told.pop(node_id, None)
         finish = self._streaming.get(node_id)
         if finish is not None:
-            self.network.later(finish, PeerUnreachable("snapshot broken off"))
+            self.network.later(finish, PeerUnreachable("snapshot transfer interrupted"))
         if self._up and node_id in self._peers and self.handler is not None:
             self.network.scheduler.call_soon(self.handler.on_unreachable, node_id)
 
@@ -311,7 +311,7 @@ class MemoryTransport:
         frame = pack_frame((framing.REQUEST, method, payload))
         self._last_id += 1
         request_id = self._last_id
-        late = Timeout("the peer did not answer in time", took_effect="unknown")
+        late = Timeout("the peer did not respond in time", took_effect="unknown")
         timer = scheduler.call_later(timeout_s, self._end, request_id, None, late)
 
         def ended(value: Any, error: KvnodeError | None) -> None:
@@ -365,7 +365,7 @@ class _MemoryStream:
         if wanted:
             self._later(self._next_chunk, self._chunk)
         else:
-            self._later(self._done, PeerUnreachable("the peer refused the snapshot"))
+            self._later(self._done, PeerUnreachable("the peer rejected the snapshot"))
 
     def _chunk(self, chunk: bytes | None, error: KvnodeError | None) -> None:
         if error is not None:
@@ -379,7 +379,7 @@ class _MemoryStream:
         assert handler is not None, "begun"
         if self._source.network.is_cut(sender.node_id, self._target.hello.node_id):
             handler.on_snapshot_end(sender, False, lambda _: None)
-            self._later(self._done, PeerUnreachable("snapshot broken off"))
+            self._later(self._done, PeerUnreachable("snapshot transfer interrupted"))
         elif chunk is None:
             handler.on_snapshot_end(sender, False, lambda _: None)
         elif chunk:

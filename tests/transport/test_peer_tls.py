@@ -119,7 +119,7 @@ async def test_a_listener_without_tls_says_what_it_met(net, node_files):
         a = await net.start("a", tls=tls(node_files()))
         b = await net.start("b")
         a.set_peers({"b": (b.address,)})
-        await never_connected(net, a, b, logs, "the other end speaks TLS")
+        await never_connected(net, a, b, logs, "the peer uses TLS")
         await never_connected(net, a, b, logs, "peer_unreachable")
 
 
@@ -128,7 +128,7 @@ async def test_a_foreign_ca_is_refused_at_both_ends(net, node_files):
     with capture_logs() as logs:
         b = await net.start("b", tls=tls(node_files("b", authority="second")))
         net.connect(a, b)
-        await never_connected(net, a, b, logs, "it must lead to a CA in --tls-ca-file")
+        await never_connected(net, a, b, logs, "it must chain to a CA in --tls-ca-file")
 
 
 async def test_who_trusts_the_other_is_not_thereby_trusted(net, node_files):
@@ -139,8 +139,8 @@ async def test_who_trusts_the_other_is_not_thereby_trusted(net, node_files):
             "b", tls=tls(node_files("b", authority="second", trust=("first", "second")))
         )
         b.set_peers({"a": (a.address,)})
-        await never_connected(net, a, b, logs, "its certificate was refused")
-        await never_connected(net, a, b, logs, "its log says why it refused our certificate")
+        await never_connected(net, a, b, logs, "its certificate was rejected")
+        await never_connected(net, a, b, logs, "see its log for why it rejected")
 
 
 async def test_an_expired_certificate_is_refused(net, node_files):

@@ -120,7 +120,7 @@ async def test_the_receiver_may_refuse(net):
     b.recorder.snapshot_wanted = False
     error = await stream(a, "b", Source([b"x"]))
     assert isinstance(error, PeerUnreachable)
-    assert "not wanted" in str(error)
+    assert "not accepting a snapshot" in str(error)
     assert (b.recorder.chunks, b.recorder.snapshot_ended) == ([], [])
 
 
@@ -198,7 +198,7 @@ async def test_a_stalled_stream_ends(net):
     a, b = await net.pair(settings=settings)
     b.recorder.held_chunks = []
     error = await stream(a, "b", Source([b"x"] * 10))
-    assert "stood still" in str(error)
+    assert "stalled" in str(error)
     await net.until(lambda: b.recorder.snapshot_ended == [False])
     for done in b.recorder.held_chunks:
         done(None)

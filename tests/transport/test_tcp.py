@@ -377,7 +377,7 @@ async def test_a_name_that_is_never_resolved_ends_in_an_error(net):
     settings = net.quick.__class__(resolve_timeout_s=0.05)
     a = await net.start("a", resolve=resolve, settings=settings)
     _, error = await net.ask_address(a, "kvnode-0:1")
-    assert "not resolved in time" in str(error)
+    assert "name resolution timed out" in str(error)
 
 
 async def test_two_addresses_of_one_node_make_one_connection_per_lane(net):

@@ -69,11 +69,11 @@ async def test_an_aborted_connection_is_not_written_to(net_tools):
     a, b = await connected(net_tools, *strangers)
     connection = next(c for c in a._connections if c.is_greeted)
     real, connection._transport = connection._transport, _Forgotten()
-    connection.abort("no longer wanted")
+    connection.abort("no longer needed")
     a.hello = a.hello._replace(cluster_id="c1")
     assert a.hello.cluster_id == "c1"
     await net_tools.until(lambda: connection.closed.done())
-    assert connection.closed.result() == "no longer wanted"
+    assert connection.closed.result() == "no longer needed"
     real.abort()
     await b.close()
     await a.close()

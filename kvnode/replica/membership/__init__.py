@@ -1,30 +1,32 @@
-"""Who belongs to the cluster, and where the members are.
+"""Cluster membership: which nodes belong to the cluster, and how to reach them.
 
-Becoming a member:
+Joining:
 
-- ``formation``: an empty node founds a cluster with others, or joins one. ``founding`` decides who founds it;
-  ``invitations`` are addresses that somebody named by hand.
-- ``admission``: a member is asked to let a node in.
-- ``rollback``: old copies of a volume are found out, and refused.
+- ``formation``: an empty node bootstraps a cluster or joins one. ``bootstrap`` decides which node
+  bootstraps, and ``manual_joins`` holds the addresses passed to ``/agent/join``.
+- ``admission``: handles join requests.
+- ``rollback``: detects and rejects nodes that run on an old copy of their volume.
 
-While a member:
+Normal operation:
 
-- ``manager``: the leader admits, promotes, replaces and removes, one change at a time; ``commits`` says when
-  a change is committed.
-- ``autopilot``: who is healthy, and who was silent for too long; ``parameters`` is what operators set for it.
-  ``scaling``: whom the StatefulSet drops.
-- ``peers`` and ``addresses``: whom to stay connected with, and where they were last heard of.
-- ``leadership``: asking the leader, and handing over, which ``handover`` does when the volume is nearly full.
-  ``lag``: who is behind and does not catch up.
-- ``upgrade``: the feature level of the cluster.
+- ``manager``: the leader adds, promotes, replaces and removes members, one change at a time.
+  ``commits`` waits until a change is committed.
+- ``autopilot``: tracks member health and removes dead servers. ``parameters`` holds its configuration.
+- ``scaling``: removes members after their StatefulSet was scaled down.
+- ``peers``, ``addresses``: which nodes to stay connected to, and their last known addresses.
+- ``leadership``: requests to the leader, and leadership transfer. ``step_down`` starts a transfer if
+  the leader's volume is nearly full or its disk is slow (``slow_disk``).
+- ``lag``: detects members that do not catch up. ``outage`` logs a long absence of a leader.
+- ``upgrade``: the cluster's feature level.
 
-Ending:
+Leaving:
 
-- ``departure``: how a node stops; ``quorum_check``: whether the others are a majority without it.
-  ``removal``: how it ends when the cluster has removed it.
+- ``departure``: graceful shutdown. ``quorum_check`` decides whether the other voters keep a quorum.
+- ``removal``: stops a node that the cluster has removed.
 
-What always holds: discovery gives addresses to try, and never adds, removes or counts a member (RC-56). A
-cluster is written only after every expected node has durably pledged itself to it (RC-55).
+Discovery only supplies addresses to try; it never adds, removes or counts a member (RC-56). A cluster's
+first entry is written only after every expected node has durably pledged to join it (RC-55).
 
-A part takes the node, and by its constructor those of the others that it needs; none knows the replica.
+Each class receives the ``Node`` and its other dependencies through its constructor. None depends on
+``Replica``.
 """

@@ -1,9 +1,14 @@
-"""Where peers may be found: a book of hints, never of identities (RC-53).
+"""Candidate addresses of peers. An address is only a hint, never an identity (RC-53).
 
-Sources, best first: what discovery names after the member, what the peer itself said when it last
-introduced itself (to us, or to somebody who told us: two nodes that moved while they did not see each
-other have no other way), what the membership remembers from the day it joined, and any other address
-that discovery gave. A connection to the wrong node is noticed by its introduction and costs nothing.
+The sources, in order of preference:
+
+1. Discovered addresses whose host is named after the member.
+2. The address in the peer's latest ``Hello``, received directly or relayed by another node. Relaying is
+   the only way for two nodes to reconnect if both moved while they were disconnected.
+3. The address stored in the membership when the peer joined.
+4. Any other discovered address.
+
+Dialing the wrong node is harmless, because the handshake detects it.
 """
 
 from __future__ import annotations
@@ -23,67 +28,68 @@ SEEN_LATELY_MAX = 16
 
 
 def host_label(address: str) -> str:
-    """First label of an address's host: ``kvnode-1`` of ``kvnode-1.kvnode.default.svc:8300``."""
+    """Return the first label of the host, such as ``kvnode-1`` for ``kvnode-1.kvnode.default.svc:8300``."""
     return address.rsplit(":", 1)[0].split(".", 1)[0]
 
 
 class AddressBook:
-    """Hints about addresses, bounded."""
+    """A size-limited record of where peers were last seen."""
 
     def __init__(self) -> None:
-        """Know nobody."""
         self._heard: OrderedDict[NodeId, Hello] = OrderedDict()
-        self._told: OrderedDict[NodeId, tuple[int, str]] = OrderedDict()
-        """Boot number and address that others heard, where they are newer than what we heard."""
+        self._relayed: OrderedDict[NodeId, tuple[int, str]] = OrderedDict()
+        """Boot numbers and addresses relayed by other nodes, if they are newer than ``_heard``."""
         self.seeds: list[str] = []
-        """What discovery answered last, in its order."""
+        """The latest addresses from discovery, in their original order."""
 
     def learn(self, hello: Hello) -> bool:
-        """Remember an introduction. Returns whether it brought anything new."""
+        """Record a peer's ``Hello`` and return whether it differs from the previous one."""
         known = self._heard.pop(hello.node_id, None)
         self._heard[hello.node_id] = hello
         if len(self._heard) > KNOWN_MAX:
             self._heard.popitem(last=False)
-        told = self._told.get(hello.node_id)
-        if told is not None and told[0] <= hello.boot:
-            del self._told[hello.node_id]
+        relayed = self._relayed.get(hello.node_id)
+        if relayed is not None and relayed[0] <= hello.boot:
+            del self._relayed[hello.node_id]
         return known is None or known != hello
 
     def learn_address(self, node_id: NodeId, boot: int, address: str) -> bool:
-        """Remember where somebody else heard a node. Returns whether that is newer than what we know."""
-        heard, told = self._heard.get(node_id), self._told.get(node_id)
-        if (heard is not None and heard.boot >= boot) or (told is not None and told[0] >= boot):
+        """Record an address relayed by another node, and return whether it is newer than the known one."""
+        heard, relayed = self._heard.get(node_id), self._relayed.get(node_id)
+        if (heard is not None and heard.boot >= boot) or (
+            relayed is not None and relayed[0] >= boot
+        ):
             return False
-        self._told[node_id] = boot, address
-        if len(self._told) > KNOWN_MAX:
-            self._told.popitem(last=False)
+        self._relayed[node_id] = boot, address
+        if len(self._relayed) > KNOWN_MAX:
+            self._relayed.popitem(last=False)
         return True
 
     def hello_of(self, node_id: NodeId) -> Hello | None:
-        """The last introduction of a node."""
+        """Return the latest ``Hello`` received from a node, if any."""
         return self._heard.get(node_id)
 
     def seen_lately(self, cluster_id: str) -> frozenset[NodeId]:
-        """Nodes of a cluster among the last that introduced themselves; perhaps of the one that we are about
-        to join.
-        """
+        """Return the most recently seen nodes of a cluster, which this node may still be joining."""
         hellos = (hello for hello in reversed(self._heard.values()) if hello.cluster_id)
         last = islice(hellos, SEEN_LATELY_MAX)
         return frozenset(hello.node_id for hello in last if hello.cluster_id == cluster_id)
 
     def address(self, member: Member) -> str:
-        """The best single address to show to people."""
+        """Return a member's most recent known address, for display."""
         hello = self._heard.get(member.node_id)
         return hello.address if hello is not None and hello.address else member.address
 
     def candidates(self, node_id: NodeId, membership: Membership, own: str) -> tuple[str, ...]:
-        """Addresses to try for a node, best first, without repetition; never our own."""
+        """Return the distinct addresses to try for a node, best first, excluding this node's ``own``
+        address.
+        """
         return self.all_candidates([node_id], membership, own)[node_id]
 
     def all_candidates(
         self, node_ids: Iterable[NodeId], membership: Membership, own: str
     ) -> dict[NodeId, tuple[str, ...]]:
-        """``candidates`` of each of many nodes."""
+        """Return the ``candidates`` of several nodes in one pass."""
         members = {member.node_id: member for member in membership.members}
         seeds = self._seeds_with_owners(membership)
         return {
@@ -97,8 +103,8 @@ class AddressBook:
         found: list[str] = []
         if member is not None:
             found += [seed.address for seed in seeds if seed.label == member.name]
-        if node_id in self._told:
-            found.append(self._told[node_id][1])
+        if node_id in self._relayed:
+            found.append(self._relayed[node_id][1])
         hello = self._heard.get(node_id)
         if hello is not None:
             found.append(hello.address)
@@ -121,7 +127,7 @@ class AddressBook:
 
 
 class _Seed(NamedTuple):
-    """An address that discovery gave, and which members are known to answer there."""
+    """A discovered address and the members known to be listening there."""
 
     address: str
     label: str
@@ -130,15 +136,17 @@ class _Seed(NamedTuple):
     heard: set[NodeId]
 
     def may_be(self, member: Member) -> bool:
-        """Whether no other member is known to answer there."""
+        """Whether the address could be ``member``'s, because it is not known to belong to another
+        member.
+        """
         is_named_after_another = self.is_name and self.label != member.name
         return not is_named_after_another and self.heard <= {member.node_id}
 
 
 def shown_address(node: Node, book: AddressBook, member: Member) -> str:
-    """Where a member is now, for people and for the registry.
+    """Return a member's current address, for display and for the catalog.
 
-    Nobody introduces itself to itself, so the book knows of this node only where it joined.
+    A node receives no ``Hello`` from itself, so its own address comes from the transport.
     """
     own = member.node_id == node.raft.id
     return node.transport.hello.address if own else book.address(member)

@@ -1,4 +1,4 @@
-"""A node asks to be let into the cluster. Whoever it asks passes that on to the leader, one hop."""
+"""Handles join requests. A follower forwards them to the leader, with at most one hop."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from kvnode.replica.node import Node
 from kvnode.replica.requests.service import LEVELS
 
 
-class _Newcomer(NamedTuple):
-    """Who wants in."""
+class _JoinRequest(NamedTuple):
+    """A node that requests to join."""
 
     member: Member
     read_replica: bool
     level: int = 0
-    """What it understands; as in its introduction."""
+    """The highest feature level that the node supports, from its ``Hello``."""
     version: str = ""
 
 
 class Admission:
-    """Answers newcomers."""
+    """Validates join requests and passes them to the leader's ``MembershipManager``."""
 
     def __init__(
         self,
@@ -37,7 +37,6 @@ class Admission:
         manager: MembershipManager,
         upgrade: Upgrade,
     ) -> None:
-        """Let in by ``manager`` who understands what ``upgrade`` says is needed."""
         self._node = node
         self._book = book
         self._leadership = leadership
@@ -45,53 +44,55 @@ class Admission:
         self._upgrade = upgrade
 
     def serve_join(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """A node wants in."""
+        """Handle a join request sent by the joining node itself."""
         node = self._node
-        newcomer = _parse(payload)
-        if newcomer is None or newcomer.member[:2] != (sender.node_id, sender.name):
-            done(None, RemoteProtocolError("a join request has the wrong form"))
+        request = _parse(payload)
+        if request is None or request.member[:2] != (sender.node_id, sender.name):
+            done(None, RemoteProtocolError("malformed join request"))
             return
-        newcomer = newcomer._replace(level=sender.level, version=sender.version)
+        request = request._replace(level=sender.level, version=sender.version)
         if not node.cluster_id:
             done(None, NotLeader(None))
-        elif self._is_member(newcomer.member.node_id):
-            # It may be the very vote that the cluster needs for a leader.
+        elif self._is_member(request.member.node_id):
+            # Respond without the leader: the cluster may need this node's vote to elect one.
             done(node.raft.id, None)
         elif node.is_leader:
-            self._let_in(newcomer, done)
+            self._admit(request, done)
         else:
             leader = self._book.hello_of(node.raft.leader_id or node.raft.id)
             hop = list(payload)
             if leader is not None and leader.level >= LEVELS["join_hop with a version"]:
-                hop = [*newcomer.member, *newcomer[1:]]
+                hop = [*request.member, *request[1:]]
             self._leadership.ask("join_hop", hop, done)
 
     def serve_join_hop(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """A member passes on that a node wants in."""
-        newcomer = _parse(payload)
-        if newcomer is None:
-            done(None, RemoteProtocolError("a join request has the wrong form"))
+        """Handle a join request forwarded by a follower."""
+        request = _parse(payload)
+        if request is None:
+            done(None, RemoteProtocolError("malformed join request"))
         else:
-            self._let_in(newcomer, done)
+            self._admit(request, done)
 
-    def _let_in(self, newcomer: _Newcomer, done: Done[Any]) -> None:
+    def _admit(self, request: _JoinRequest, done: Done[Any]) -> None:
         level = self._upgrade.level_needed()
-        if newcomer.level < level:
-            text = too_old(newcomer.member.name, newcomer.version, level)
+        if request.level < level:
+            text = too_old(request.member.name, request.version, level)
             done(None, MembershipRefused(text))
         else:
-            self._manager.admit(newcomer.member, done, read_replica=newcomer.read_replica)
+            self._manager.admit(request.member, done, read_replica=request.read_replica)
 
     def _is_member(self, node_id: NodeId) -> bool:
-        """Whether a node certainly is a member: by what is committed, or by the founding entry."""
+        """Whether a node is in the committed membership or in the bootstrap entry."""
         log = self._node.raft.log
         settled = max(log.commit_index, Index(min(1, log.last_index)))
         return log.membership_at(settled).member(node_id) is not None
 
 
-def _parse(payload: Any) -> _Newcomer | None:
-    """Read ``[id, name, address]``. A fourth part, which only read replicas send, says that it is one; after
-    it a follower tells the leader what the newcomer understands. None: it has another form.
+def _parse(payload: Any) -> _JoinRequest | None:
+    """Parse a join request, or return None if it is malformed.
+
+    The payload is ``[id, name, address]``, followed by ``True`` for a read replica. A forwarding
+    follower may instead append ``[read_replica, level, version]``.
     """
     match payload:
         case (str(node_id), str(name), str(address), *rest) if all(
@@ -102,8 +103,8 @@ def _parse(payload: Any) -> _Newcomer | None:
             return None
     match rest:
         case [] | [True]:
-            return _Newcomer(member, bool(rest))
+            return _JoinRequest(member, bool(rest))
         case [bool(read_replica), int(level), str(version)]:
-            return _Newcomer(member, read_replica, level, version)
+            return _JoinRequest(member, read_replica, level, version)
         case _:
             return None

@@ -1,16 +1,18 @@
-"""The leader's judgement of its members: who is healthy, since when, and who is lost (RC-48).
+"""Autopilot: the leader tracks the health of the members and removes dead servers (RC-48).
 
-The parameters are in the replicated store, so that every leader goes by the same; what is observed is the
-leader's own, and a new leader begins to observe anew. Of Consul's parameters these mean something here:
+The configuration is replicated, so every leader uses the same one. Observations are local, so a new
+leader starts from scratch. These Consul parameters have an effect:
 
-- ``LastContactThreshold`` and ``MaxTrailingLogs``: beyond either, a member is unhealthy.
-- ``ServerStabilizationTime``: for how long a learner must keep up before it is promoted (``manager``).
-- ``CleanupDeadServers`` and ``MinQuorum``: members that nothing was heard of for ``dead_server_grace_s`` are
-  removed through the log; not where a StatefulSet says who belongs here (``scaling``). Only while fewer than
-  half of the voters are silent, rounded down: three nodes remove nobody until a fourth has joined.
+- ``LastContactThreshold`` and ``MaxTrailingLogs``: a member that exceeds either is unhealthy.
+- ``ServerStabilizationTime``: how long a learner must keep up before it is promoted (``manager``).
+- ``CleanupDeadServers`` and ``MinQuorum``: members that are unreachable for ``dead_server_grace_s`` are
+  removed, unless a StatefulSet determines the membership (``scaling``). A voter is removed only while
+  fewer than half of the voters, rounded down, are unreachable. A cluster of three therefore removes
+  none until a fourth has joined.
 
-Removal for silence may be wrong (a long partition) and costs a copy of the data, never the data: the minority
-that was removed could not serve anyway, and joins again as a new incarnation (RC-47).
+A long partition can cause a live member to be removed. That costs one copy of the data but never the
+data itself: the removed minority could not serve requests anyway, and it rejoins with new node ids
+(RC-47).
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from kvnode.store.commands.cluster import AutopilotConfiguration
 
 
 class Autopilot:
-    """Runs on every node; judges only while it leads."""
+    """Tracks member health. It runs on every node but is active only on the leader."""
 
     def __init__(
         self,
@@ -42,21 +44,22 @@ class Autopilot:
         manager: MembershipManager,
         scaling: Scaling,
     ) -> None:
-        """Nothing was observed yet."""
         self._node = node
         self._book = book
         self._leadership = leadership
         self._manager = manager
         self._scaling = scaling
         self._since: dict[NodeId, tuple[bool, float]] = {}
-        """Whether each member is healthy, and since when: this node's monotonic time."""
+        """For each member, whether it is healthy and the monotonic time when that last changed."""
         self._silent: dict[NodeId, float] = {}
         self._removing = False
 
-    # -- several times a second -----------------------------------------------------------------------
+    # -- periodic work --------------------------------------------------------------------------------
 
     def run(self, now: float) -> None:
-        """One round: look at every member, and remove one that nothing was heard of for too long."""
+        """Update the health of every member and remove at most one dead server. Runs several times a
+        second.
+        """
         raft = self._node.raft
         if raft.role is not Role.LEADER or not raft.has_term_commit:
             self._since.clear()
@@ -80,7 +83,7 @@ class Autopilot:
         if node_id == raft.id:
             return True
         contact_s = self._contact_s(node_id)
-        if node_id in raft.membership.read_replicas:  # they hear from the leader less often
+        if node_id in raft.membership.read_replicas:  # read replicas are contacted less often
             contact_s -= settings.read_replica_ticks * settings.tick_s
         return (
             raft.is_reachable(node_id)
@@ -104,20 +107,20 @@ class Autopilot:
             if now - silent_since >= grace_s and not (needed and node_id in voters):
                 self._removing = True
                 self._manager.remove_lost("dead_member_removed", node_id, {}, self._removed)
-                return  # one at a time: the next round sees what became of it
+                return  # one at a time; a later run sees the result
 
     def _removed(self, _value: Any, _error: KvnodeError | None) -> None:
         self._removing = False
 
-    # -- asked by others ------------------------------------------------------------------------------
+    # -- requests -------------------------------------------------------------------------------------
 
     def ask(self, done: Done[ClusterHealth]) -> None:
-        """The leader's judgement, from any node."""
+        """Get the cluster's health from the leader. Works on any node."""
         if self._node.is_leader:
             self._node.scheduler.call_soon(done, self.judge(), None)
             return
 
-        def answered(value: Any, error: KvnodeError | None) -> None:
+        def on_response(value: Any, error: KvnodeError | None) -> None:
             if error is not None:
                 done(None, error)
                 return
@@ -126,22 +129,22 @@ class Autopilot:
             except RemoteProtocolError as failure:
                 done(None, failure)
 
-        self._leadership.ask("health", None, answered)
+        self._leadership.ask("health", None, on_response)
 
     def serve_health(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """A member asks the leader for its judgement."""
+        """Handle a member's request for the cluster's health."""
         done(encode_health(self.judge()), None)
 
     def judge(self) -> ClusterHealth:
-        """This leader's judgement of everybody, itself included."""
+        """Leader: return the health of all members, including this node."""
         now, parameters = self._node.scheduler.time(), autopilot_configuration(self._node)
         members = self._node.raft.membership.members
         servers = tuple([self._server(member, parameters, now) for member in members])
-        well = sum(server.healthy and server.voter for server in servers)
+        healthy_voters = sum(server.healthy and server.voter for server in servers)
         voters = sum(server.voter for server in servers)
         return ClusterHealth(
             healthy=all(server.healthy for server in servers),
-            failure_tolerance=max(0, well - majority(voters)),
+            failure_tolerance=max(0, healthy_voters - majority(voters)),
             servers=servers,
         )
 
@@ -170,28 +173,28 @@ class Autopilot:
 
 
 def encode_health(health: ClusterHealth) -> list[Any]:
-    """Plain data for the way to another node."""
+    """Encode the cluster's health as plain data for a peer response."""
     servers = [list(server) for server in health.servers]
     return [health.healthy, health.failure_tolerance, servers]
 
 
 def decode_health(value: Any) -> ClusterHealth:
-    """A judgement that came over the wire.
+    """Decode the output of ``encode_health``.
 
     Raises:
-        RemoteProtocolError: It is none.
+        RemoteProtocolError: The value is malformed.
     """
     try:
         healthy, tolerance, servers = value
         found = tuple([ServerHealth(*server) for server in servers])
     except (TypeError, ValueError) as error:
-        raise RemoteProtocolError("the leader's answer is no judgement of the members") from error
+        raise RemoteProtocolError("malformed health report from the leader") from error
     for server in found:
-        if tuple(map(type, server)) != _KINDS:
-            raise RemoteProtocolError("the leader's answer is no judgement of the members")
+        if tuple(map(type, server)) != _FIELD_TYPES:
+            raise RemoteProtocolError("malformed health report from the leader")
     if type(healthy) is not bool or type(tolerance) is not int:
-        raise RemoteProtocolError("the leader's answer is no judgement of the members")
+        raise RemoteProtocolError("malformed health report from the leader")
     return ClusterHealth(healthy, tolerance, found)
 
 
-_KINDS = (str, str, str, bool, bool, bool, int, int, int, bool, int)
+_FIELD_TYPES = (str, str, str, bool, bool, bool, int, int, int, bool, int)

@@ -1,4 +1,4 @@
-"""Who founds a cluster with whom, and what binds them until it is there (RC-55). Decisions only, no I/O."""
+"""Decides which nodes bootstrap a cluster, and defines the pledges that bind them (RC-55). No I/O."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ FIRST_TERM: Final = Term(1)
 
 
 class Answer(NamedTuple):
-    """What somebody said to "who are you?"."""
+    """A node's response to the ``who`` request."""
 
     hello: Hello
     empty: bool
-    """Holds no log and no cluster."""
+    """Whether the node has neither a log nor a cluster id."""
     pledged_to: str
-    """Cluster id of its pledge, or empty."""
+    """The cluster id in the node's pledge, or empty."""
 
     @staticmethod
     def parse(hello: Hello, payload: Any) -> Answer | None:
-        """Read an answer; None: it has another form."""
+        """Parse a response, or return None if it is malformed."""
         match payload:
             case (bool(empty), str(pledged_to)):
                 return Answer(hello, empty, pledged_to)
@@ -37,22 +37,22 @@ class Answer(NamedTuple):
 
 
 class Pledge(NamedTuple):
-    """A promise to a cluster that may come to be. It binds its giver to no other."""
+    """A node's durable promise to join one cluster that is being bootstrapped, and no other."""
 
     cluster_id: str
     bootstrapper: NodeId
     members: tuple[Member, ...]
 
     def encode(self) -> str:
-        """As kept in the identity record and sent to peers."""
+        """Return the JSON that is stored in the identity record and sent to peers."""
         return json.dumps([self.cluster_id, self.bootstrapper, [list(m) for m in self.members]])
 
     @staticmethod
     def decode(text: str) -> Pledge:
-        """Inverse of ``encode``.
+        """Decode the output of ``encode``.
 
         Raises:
-            ValueError: It is no pledge.
+            ValueError: The text is not a valid pledge.
         """
         try:
             cluster_id, bootstrapper, members = json.loads(text)
@@ -62,28 +62,30 @@ class Pledge(NamedTuple):
         ids = {member.node_id for member in found}
         texts = isinstance(cluster_id, str) and isinstance(bootstrapper, str)
         if not texts or not cluster_id or bootstrapper not in ids or len(ids) != len(found):
-            raise ValueError("not a pledge: it names no cluster, or nobody twice")
+            raise ValueError("not a pledge: invalid cluster id, bootstrapper or member list")
         return Pledge(cluster_id, NodeId(bootstrapper), found)
 
     @property
     def bootstrapper_name(self) -> str:
-        """Of the node that is to write the cluster."""
+        """The name of the node that will write the cluster's first entry."""
         return next(m.name for m in self.members if m.node_id == self.bootstrapper)
 
     def allows(self, cluster_id: str, member: NodeId) -> bool:
-        """Whether its giver may join this cluster, as a member of it told.
+        """Whether the pledged node may join ``cluster_id``, to which ``member`` reports that it
+        belongs.
 
-        The bootstrapper belongs to one cluster only: when it answers from another, the promised one never
-        came to be.
+        A node belongs to only one cluster. If the bootstrapper reports a different one, the pledged
+        cluster was never created.
         """
         return self.cluster_id == cluster_id or self.bootstrapper == member
 
     def is_void(self, own: NodeId, answers: Sequence[Answer]) -> bool:
-        """Whether its cluster certainly never came to be, for a node with an empty log.
+        """Whether the pledged cluster was certainly never created. Only valid on a node with an empty
+        log.
 
-        Only the bootstrapper writes it. Its own pledge is void, since its log would not be empty; another's
-        is void when the bootstrapper answers without it, or when its name answers as a new, empty
-        incarnation.
+        Only the bootstrapper creates the cluster. Its own pledge is void, because otherwise its log
+        would not be empty. Another node's pledge is void if the bootstrapper, or a new node with its
+        name, responds that it is empty and does not hold the pledge.
         """
         return self.bootstrapper == own or any(
             answer.empty
@@ -97,18 +99,20 @@ class Pledge(NamedTuple):
 
 
 def founders(own: Member, expect: int, answers: Sequence[Answer]) -> tuple[Member, ...] | str:
-    """Whom ``own`` founds a cluster with, itself included; or why it has to wait."""
+    """Return the initial members, including ``own``, if ``own`` should bootstrap; else the reason to
+    wait.
+    """
     found = {own.name: own}
     for hello, empty, _ in answers:
         if hello.node_id == own.node_id:
             continue
         if empty and not hello.expect:
-            continue  # it only wants to join, later, and cannot pledge
+            continue  # this node only joins an existing cluster and cannot pledge
         if not empty or hello.expect != expect:
             return f"{hello.name} holds data or expects {hello.expect} nodes, not {expect}"
         member = Member(hello.node_id, hello.name, hello.address)
         if found.setdefault(hello.name, member).node_id != hello.node_id:
-            return f"two nodes are called {hello.name}"
+            return f"two nodes are named {hello.name}"
     chosen = sorted(found.values(), key=lambda member: by_ordinal(member.name))[:expect]
     if len(chosen) < expect:
         return f"found {len(found)} of {expect} expected nodes"
@@ -124,17 +128,17 @@ def by_ordinal(name: str) -> list[tuple[int, int, str]]:
 
 
 def cluster_id_of(bootstrapper: NodeId, members: tuple[Member, ...]) -> str:
-    """Derive the id of the cluster that this incarnation founds with these (RC-55).
+    """Derive the cluster id from the bootstrapper and the initial members (RC-55).
 
-    Its every try has the same id, so that a request of an earlier try that arrives late binds nobody to
-    something that will never be.
+    Every retry gets the same id, so a delayed request from an earlier attempt cannot bind a node to a
+    cluster that will never exist.
     """
     ids = json.dumps([bootstrapper, sorted(member.node_id for member in members)])
     return str(uuid.UUID(bytes=hashlib.sha256(ids.encode()).digest()[:16], version=4))
 
 
 def first_entries(members: tuple[Member, ...], level: int) -> list[Entry]:
-    """A new cluster's membership, and the feature level at which it begins, if that is above 0."""
+    """Return a new cluster's first entries: the membership, and the feature level if it is above 0."""
     voters = frozenset(member.node_id for member in members)
     data = Membership(voters=voters, members=tuple(sorted(members))).encode()
     entries = [Entry(Index(1), FIRST_TERM, EntryKind.MEMBERSHIP, data)]

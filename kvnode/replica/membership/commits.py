@@ -1,4 +1,4 @@
-"""Who waits until a change of the membership is committed."""
+"""Waits for membership changes to be committed."""
 
 from __future__ import annotations
 
@@ -12,19 +12,20 @@ Committed = Callable[[KvnodeError | None], None]
 
 
 class CommitWaiters:
-    """Answers once, by what the log says of the very entry that somebody waits for."""
+    """Calls each waiter exactly once with the outcome of its log entry, identified by index and term."""
 
     def __init__(self, node: Node) -> None:
-        """Nobody waits."""
         self._node = node
         self._waiting: list[tuple[LogId, float, Committed]] = []
 
     def wait(self, position: LogId, timeout_s: float, done: Committed) -> None:
-        """Answer when the entry at ``position`` is committed, or certainly will not be."""
+        """Call ``done`` when the entry at ``position`` is committed or overwritten, or after the
+        timeout.
+        """
         self._waiting.append((position, self._node.scheduler.time() + timeout_s, done))
 
     def sweep(self, now: float) -> None:
-        """Answer everybody whose entry is decided by now, or who has waited for too long."""
+        """Complete the waiters whose entry is committed or overwritten, or whose deadline has passed."""
         if not self._waiting:
             return
         log, waiting = self._node.raft.log, self._waiting
@@ -42,14 +43,14 @@ class CommitWaiters:
                 self._waiting.append(item)
 
     def skipped_to(self, index: Index) -> None:
-        """A snapshot replaced the log up to ``index``: what became of changes there is unknown."""
+        """Fail the waiters up to ``index`` with an unknown outcome, because a snapshot replaced the log."""
         gone = [item for item in self._waiting if item[0].index <= index]
         self._waiting = [item for item in self._waiting if item[0].index > index]
         for _, _, done in gone:
             done(LeadershipLost("leadership lost while committing log"))
 
     def fail_all(self) -> None:
-        """The node stops: nobody may be left waiting."""
+        """Fail all waiters, because the node is stopping."""
         waiting, self._waiting = self._waiting, []
         for _, _, done in waiting:
-            done(LeadershipLost("this node stopped before the change was known"))
+            done(LeadershipLost("this node stopped before the outcome of the change was known"))

@@ -1,15 +1,16 @@
-"""How a node stops in good order: wait until the others can do without it, hand over, be removed if that is
-due, finish what is open, end (RC-57).
+"""Graceful shutdown of a node (RC-57).
 
-Until the end it serves: it votes, and forwards requests to the new leader. While it waits for the others
-(``quorum_check``; at most ``majority_wait_s``) it is not ready.
+The node waits until the other voters have a quorum without it, transfers leadership, leaves the cluster
+if it was scaled away, finishes pending requests and stops. Until then it keeps voting and forwarding
+requests. It is not ready while it waits for the quorum (``quorum_check``), which takes at most
+``majority_wait_s``.
 
-A restart changes no membership. But a node whose StatefulSet wants no pod of its ordinal any more will not
-come back, and counts in every majority until it is removed: so it asks the leader to remove it, and ends
-when that is committed. All the nodes that are scaled away at once do so; the leader takes one
-after the other, and refuses whom the majority still needs. Each refusal is asked again, with the
-StatefulSet's size read anew: who is wanted again stops like any other. After ``removal_timeout_s`` it
-ends as a member, and the leader looks after it (``scaling``).
+A restart does not change the membership. But a node whose ordinal was dropped from its StatefulSet will
+not return, and it counts towards every quorum until it is removed. It therefore asks the leader to
+remove it and waits for the commit. If several nodes are scaled away together, the leader removes one at
+a time and rejects any removal that would break the quorum. A rejected node retries and rereads the
+StatefulSet's size; if it is wanted again, it shuts down normally. After ``removal_timeout_s`` it stops
+as a member, and the leader removes it later (``scaling``).
 """
 
 from __future__ import annotations
@@ -28,25 +29,25 @@ from kvnode.replica.membership.scaling import Scaling
 from kvnode.replica.node import Node
 
 SCALE_WAIT_S = 1.0
-"""Leadership is handed over without knowing who stays, rather than later than this."""
+"""Maximum wait for the StatefulSet's size before leadership is transferred without it."""
 SETTLE_S = 0.1
-"""Besides two heartbeats; nodes that are told to stop at the same moment hear of each other meanwhile."""
+"""Added to two heartbeat intervals, so that nodes that stop at the same time learn of each other."""
 REMOVAL_PAUSE_S = 0.25
 SCALE_AGE_S = 2.0
-"""An answer about the size is asked for again when it is older than this."""
+"""The StatefulSet's size is fetched again once it is older than this."""
 _STOPPING = "this node is shutting down"
 
 Drain = Callable[[Callable[[], None]], None]
-"""Closes the door for clients, answers those inside, and then calls back."""
+"""Stops accepting client requests, finishes the pending ones and then calls its argument."""
 
 
 def no_clients(then: Callable[[], None]) -> None:
-    """There is no door to close."""
+    """Drain nothing: the ``Drain`` of a node that serves no clients."""
     then()
 
 
 class Departure:
-    """One node's way out. ``begin`` at most once."""
+    """Runs the graceful shutdown of one node. ``begin`` may be called only once."""
 
     def __init__(
         self,
@@ -57,15 +58,15 @@ class Departure:
         quorum: QuorumCheck,
         removal: Removal,
     ) -> None:
-        """Stay.
+        """Store the dependencies. Nothing happens until ``begin`` is called.
 
         Args:
             node: This node.
-            leadership: Hands leadership over.
-            manager: Removes this node.
-            scaling: Knows whether its StatefulSet still wants it.
-            quorum: Knows whether the others can do without it.
-            removal: Is told when the leader has removed it.
+            leadership: Transfers leadership.
+            manager: Removes this node from the cluster.
+            scaling: Reports whether the StatefulSet still includes this node.
+            quorum: Reports whether the other voters have a quorum without this node.
+            removal: Notified when the leader has removed this node.
         """
         self._node = node
         self._leadership = leadership
@@ -79,17 +80,17 @@ class Departure:
         self._scale_at = 0.0
         self._asking_scale = False
         self._asking_removal = False
-        self._patience_s = 0.0
+        self._wait_max_s = 0.0
         self._waited_s = 0.0
-        """For a majority of the others."""
+        """Time spent waiting for the other voters to have a quorum."""
         self._awaited: list[str] = []
-        """Whom it was said to wait for."""
+        """The missing voters that were last logged."""
         self._forced = False
         self._was_surplus = False
 
     @property
     def is_under_way(self) -> bool:
-        """Whether the node is stopping in good order."""
+        """Whether a graceful shutdown has started."""
         return self._done is not None
 
     def begin(
@@ -100,26 +101,26 @@ class Departure:
         patient: bool = True,
         drain: Drain = no_clients,
     ) -> None:
-        """Stop.
+        """Start the shutdown.
 
         Args:
-            done: Called once, when the node has stopped.
-            leave: Be removed in any case: an operator said so.
-            patient: Wait until the others are a majority without this node.
-            drain: Called once, when nothing else is left to do and requests are still answered.
+            done: Called once, after the node has stopped.
+            leave: Leave the cluster regardless of the StatefulSet, at an operator's request.
+            patient: Wait until the other voters have a quorum without this node.
+            drain: Called once as the last step, while requests are still being served.
         """
         node = self._node
-        assert self._done is None, "a node stops once"
+        assert self._done is None, "shutdown was started twice"
         self._done, self._forced, self._drain = done, leave, drain
         node.state, node.reason = "stopping", _STOPPING
         node.transport.hello = node.transport.hello._replace(stopping=True)
         now = node.scheduler.time()
-        self._patience_s = node.settings.majority_wait_s if patient else 0.0
+        self._wait_max_s = node.settings.majority_wait_s if patient else 0.0
         self._ask_scale()
         known_by = now + SCALE_WAIT_S if self._scaling.is_on and node.cluster_id else now
         self._await_scale(known_by)
 
-    # -- is it one too many? ------------------------------------------------------------------------
+    # -- checking for a scale-down ------------------------------------------------------------------
 
     def _ask_scale(self) -> None:
         if not self._scaling.is_on or not self._node.cluster_id or self._asking_scale:
@@ -144,58 +145,60 @@ class Departure:
         own = self._node.transport.hello.name
         return self._forced or (self._scale is not None and self._scale.is_surplus(own))
 
-    # -- can the others do without it? --------------------------------------------------------------
+    # -- waiting for a quorum of the other voters ---------------------------------------------------
 
     def _await_majority(self, began: float, clear_since: float) -> None:
-        """Stay until the others are a majority; who is one too many is waited for when it is removed."""
+        """Wait until the other voters have a quorum. A node that is leaving waits during its removal
+        instead.
+        """
         node, now = self._node, self._node.scheduler.time()
         self._waited_s = now - began
-        over = node.stopped or self._waited_s >= self._patience_s
+        over = node.stopped or self._waited_s >= self._wait_max_s
         if over or self._is_surplus or not self._quorum.is_possible:
-            self._stay_no_more("majority_not_reached")
+            self._stop_waiting("majority_not_reached")
             return
         missing = self._quorum.missing()
-        # A new leader takes everybody for healthy until two heartbeats were not answered.
+        # A new leader considers every member healthy until it has missed two heartbeats.
         settle_s = SETTLE_S + 2 * node.settings.heartbeat_ticks * node.settings.tick_s
         if missing:
             clear_since = now
         elif now - clear_since >= settle_s:
-            self._stay_no_more("majority_reached")
+            self._stop_waiting("majority_reached")
             return
         if self._waited_s >= settle_s and missing and missing != self._awaited:
-            self._say_who_is_missing(missing)
+            self._report_missing(missing)
         self._quorum.ask()
         node.scheduler.call_later(node.settings.tick_s, self._await_majority, began, clear_since)
 
-    def _say_who_is_missing(self, missing: list[str]) -> None:
+    def _report_missing(self, missing: list[str]) -> None:
         node, names = self._node, ", ".join(missing)
         node.reason = (
-            f"{_STOPPING}, and first waits for {names} to be up and to have caught up: without it the "
-            "others are no majority"
+            f"{_STOPPING} and is waiting for {names} to be up and caught up, because the other "
+            "voters have no majority without it"
         )
-        node.trace("majority_awaited", {"lacks": names, "at_most_s": self._patience_s})
+        node.trace("majority_awaited", {"lacks": names, "at_most_s": self._wait_max_s})
         if not self._awaited:
-            self._transfer()  # at once: a pod that is not ready is in no Service
+            self._transfer()  # transfer now, because an unready pod is dropped from Services
         self._awaited = missing
 
-    def _stay_no_more(self, event: str) -> None:
+    def _stop_waiting(self, event: str) -> None:
         node = self._node
         if self._awaited:
             node.trace(event, {"after_s": round(self._waited_s, 1)})
             node.reason = _STOPPING
-        self._hand_over(node.scheduler.time() + node.settings.stop_wait_s)
+        self._await_transfer(node.scheduler.time() + node.settings.stop_wait_s)
 
     # -- leadership ---------------------------------------------------------------------------------
 
-    def _hand_over(self, deadline: float) -> None:
-        """Hand leadership over; requests are taken meanwhile, and forwarded afterwards."""
+    def _await_transfer(self, deadline: float) -> None:
+        """Transfer leadership. Requests are still accepted, and are forwarded to the new leader."""
         node = self._node
         self._transfer()
         handed_over = not node.is_leader and node.raft.leader_id is not None
-        # Nobody to hand over to: a cluster of one, or one that stops as a whole.
+        # There is no successor in a single-node cluster, or if the whole cluster is stopping.
         alone = not node.cluster_id or not any(node.transport.connected().values())
         if not (handed_over or alone or node.stopped) and node.scheduler.time() < deadline:
-            node.scheduler.call_later(node.settings.tick_s, self._hand_over, deadline)
+            node.scheduler.call_later(node.settings.tick_s, self._await_transfer, deadline)
         elif alone or node.stopped:
             self._finish()
         else:
@@ -208,7 +211,7 @@ class Departure:
             self._leadership.transfer_here(self._successor(), lambda _value, _error: None)
 
     def _successor(self) -> NodeId | None:
-        """Who stays and holds most; None: nobody is known to stay, so whoever holds most."""
+        """Return the most up-to-date voter that is known to stay, or None to let ``Leadership`` choose."""
         raft, scale = self._node.raft, self._scale
         there = self._quorum.staying() & raft.reachable()
         staying = [
@@ -218,12 +221,12 @@ class Departure:
         ]
         return max(staying, key=raft.match_index, default=None)
 
-    # -- being removed ------------------------------------------------------------------------------
+    # -- leaving the cluster ------------------------------------------------------------------------
 
     def _await_removal(self, deadline: float) -> None:
         node, now = self._node, self._node.scheduler.time()
         self._was_surplus |= self._is_surplus
-        # A size that cannot be read now decides nothing: neither to be removed nor to give up.
+        # If the size cannot be read, neither request the removal nor give up on it.
         wanted_again = self._scale is not None and not self._is_surplus
         waits = self._asking_scale or (self._was_surplus and not wanted_again)
         if node.stopped or self._removal.is_stored or not waits or now >= deadline:
@@ -243,22 +246,22 @@ class Departure:
         node = self._node
         self._asking_removal = True
 
-        def answered(_value: Any, error: KvnodeError | None) -> None:
+        def on_response(_value: Any, error: KvnodeError | None) -> None:
             self._asking_removal = False
             if error is None:
                 self._removal.removed(node.cluster_id)
             elif not node.stopped and not self._removal.is_known:
-                node.reason = f"{_STOPPING} and waits to be removed: {error}"
+                node.reason = f"{_STOPPING} and is waiting to be removed: {error}"
 
-        self._manager.remove(node.raft.id, answered)
+        self._manager.remove(node.raft.id, on_response)
 
-    # -- what is open -------------------------------------------------------------------------------
+    # -- finishing pending requests -----------------------------------------------------------------
 
     def _finish(self) -> None:
-        """Answer everybody who has asked, for ``stop_wait_s`` at most; then end."""
+        """Finish pending requests for at most ``stop_wait_s``, then stop."""
         node = self._node
         if self._removal.is_known:
-            node.close_requests(True)  # the others forward no more for this one
+            node.close_requests(True)  # the leader no longer accepts requests from this node
         drained = False
 
         def was_drained() -> None:

@@ -1,15 +1,16 @@
-"""How an empty node becomes part of a cluster: bootstrap or join (RC-50, RC-55, RC-56).
+"""Makes an empty node part of a cluster, by bootstrapping or joining (RC-50, RC-55, RC-56).
 
-A node without a cluster goes round: it asks discovery for addresses and everybody there who they are.
+A node without a cluster works in rounds. It gets addresses from discovery and sends a ``who`` request
+to each:
 
-- Somebody belongs to a cluster: ask it to let this node join.
-- Nobody does, exactly ``bootstrap_expect`` names are found, all empty and all expecting the same number, and
-  this node's name sorts first: bootstrap. Before anything is written as a cluster, each of the others makes
-  a durable *pledge* to it and thereby to no other; only when all have pledged does the first node write
-  the cluster's first log entry. So two nodes that saw different halves can never both finish.
-- Otherwise: wait and ask again. Discovery adds addresses to ask; it never decides.
+- If a node belongs to a cluster, this node asks to join that cluster.
+- If ``bootstrap_expect`` nodes are found, all empty and expecting the same number, and this node's name
+  sorts first, it bootstraps. Each node first makes a durable *pledge* to join this cluster and no
+  other, and the first log entry is written only after all have pledged. Two nodes that discovered
+  overlapping sets of peers can therefore never both succeed.
+- Otherwise it waits and retries. Discovery only supplies addresses; it decides nothing.
 
-A pledge is given back only when its bootstrapper itself answers that it holds no such cluster.
+A pledge is released only when the bootstrapper's response shows that the cluster was never created.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from kvnode.wire_limits import ADDRESSES_MAX
 
 
 class Formation:
-    """Goes round until this node belongs to a cluster."""
+    """Runs discovery rounds until this node belongs to a cluster."""
 
     def __init__(
         self,
@@ -49,15 +50,15 @@ class Formation:
         tried: Callable[[str, str], None],
         write_first: Callable[[list[Entry], Callable[[], None]], None],
     ) -> None:
-        """Do nothing before ``start``.
+        """Store the dependencies. Nothing happens until ``start`` is called.
 
         Args:
             node: This node.
-            book: Knows what discovery answered last.
-            peers: Is told when this node's pledge or cluster changes.
-            invitations: Further addresses to ask.
-            discover: Asks discovery.
-            tried: Told what became of asking at an address: why nobody answered, or nothing.
+            book: Holds the latest addresses from discovery.
+            peers: Refreshed when this node's pledge or cluster changes.
+            invitations: Additional addresses to try.
+            discover: Fetches addresses from discovery.
+            tried: Receives each contacted address and its error message, which is empty on success.
             write_first: Writes the first entries of a new cluster, then calls back.
         """
         self._node = node
@@ -69,21 +70,21 @@ class Formation:
         self._write_first = write_first
         self._busy = False
         self._adopting = False
-        """The node's cluster is decided; its id is on its way to the disk."""
+        """The node's cluster is decided, and its id is being written to disk."""
         self._joining = False
-        """A cluster was asked to let this node in: it promises itself to no other meanwhile."""
+        """A join request is pending, during which the node gives no pledge."""
         self._saves = 0
-        """Writes of the identity under way; ``own_pledge`` still shows the record before them."""
+        """Number of identity writes in progress. ``own_pledge`` does not reflect them yet."""
         self._saved = 0
-        """Writes of the identity ever begun."""
+        """Total number of identity writes started."""
         self.reason = "looking for peers"
-        """What it waits for: one sentence for an operator."""
+        """What the node is waiting for, as a message for operators."""
 
     def may_start_over(self, removed_by: str) -> bool:
-        """Whether this node is empty, and promised to nobody else than the cluster that has removed it.
+        """Whether this node is empty and has no pledge to a cluster other than ``removed_by``.
 
-        An incarnation that was let in, or was there when the cluster was founded, and was removed before it
-        heard of either can never join: then it may as well be another one.
+        A node that was admitted or included in the bootstrap, but was removed before it learned of
+        that, can never join under its id. It loses nothing by starting over with a new id.
         """
         if not self._node.is_empty or self._saves or self._adopting:
             return False
@@ -91,32 +92,32 @@ class Formation:
         return pledge is None or pledge.cluster_id == removed_by
 
     def start(self) -> None:
-        """Finish what a stopped node had begun, or begin to go round."""
+        """Complete an interrupted bootstrap, or start the discovery rounds."""
         node = self._node
         if node.cluster_id:
             return
         pledge = own_pledge(node)
         if pledge is not None and node.raft.log.last_index > 0:
-            # The first entry was written, the cluster id not yet: the cluster exists.
+            # The first entry was written but the cluster id was not, so the cluster already exists.
             self._adopt(pledge.cluster_id)
         else:
-            self._ask_around()
+            self._start_round()
 
     @property
     def _is_over(self) -> bool:
         return self._adopting or bool(self._node.cluster_id) or self._node.stopped
 
     def _wait(self, reason: str = "") -> None:
-        """Go round again soon; say why, if there is news."""
+        """Schedule the next round, and update ``reason`` if one is given."""
         self.reason = reason or self.reason
         self._busy = False
         delay = self._node.settings.discovery_interval_s
         jitter = 0.5 + self._node.rng.random()
-        self._node.scheduler.call_later(delay * jitter, self._ask_around)
+        self._node.scheduler.call_later(delay * jitter, self._start_round)
 
     # -- a round --------------------------------------------------------------------------------------
 
-    def _ask_around(self) -> None:
+    def _start_round(self) -> None:
         if self._busy or self._is_over:
             return
         self._busy = True
@@ -129,7 +130,7 @@ class Formation:
 
     def _discovered(self, addresses: list[str] | None, error: KvnodeError | None) -> None:
         if error is not None:
-            self.reason = f"discovery found nobody: {error}"
+            self.reason = f"discovery failed: {error}"
         wanted = list(addresses or self._book.seeds)[:ADDRESSES_MAX]
         if addresses:
             self._book.seeds = list(wanted)
@@ -137,13 +138,13 @@ class Formation:
         promised = [member.address for member in pledge.members] if pledge is not None else []
         wanted = list(dict.fromkeys((*wanted, *self._invitations.addresses, *promised)))
         if not wanted:
-            self._wait("" if error is not None else "discovery knows no address yet")
+            self._wait("" if error is not None else "discovery returned no addresses yet")
             return
         answers: list[Answer] = []
         saved_before = self._saved
         missing = len(wanted)
 
-        def answered(
+        def on_response(
             address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None
         ) -> None:
             nonlocal missing
@@ -153,18 +154,18 @@ class Formation:
             if found is not None:
                 answers.append(found)
             if missing == 0 and (self._saves or self._saved != saved_before):
-                # The answers are older than what this node has promised since: ask again.
+                # The responses predate a change of this node's pledge, so ask again.
                 self._wait()
             elif missing == 0:
                 self._decide(answers, asked=len(wanted))
 
         for address in wanted:
             self._node.transport.request_address(
-                address, "who", None, ASK_TIMEOUT_S, partial(answered, address)
+                address, "who", None, ASK_TIMEOUT_S, partial(on_response, address)
             )
 
     def _decide(self, answers: list[Answer], asked: int) -> None:
-        """Everybody answered or failed to: join, bootstrap, or wait."""
+        """Join, bootstrap or wait, once every address has responded or failed."""
         if self._is_over:
             return
         own, settings = self._node.own_member(), self._node.settings
@@ -178,9 +179,9 @@ class Formation:
             if pledge.is_void(own.node_id, answers):
                 self._save("", "", self._wait)
             else:
-                self._wait(f"promised to a cluster that {pledge.bootstrapper_name} is forming")
+                self._wait(f"pledged to a cluster that {pledge.bootstrapper_name} is bootstrapping")
         elif not settings.bootstrap_expect:
-            why = settings.founding_ruled_out or "not told to bootstrap one"
+            why = settings.founding_ruled_out or "not configured to bootstrap one"
             self._wait(f"no cluster found among {asked} addresses; {why}")
         else:
             found = founders(own, settings.bootstrap_expect, answers)
@@ -192,7 +193,7 @@ class Formation:
     # -- bootstrapping ------------------------------------------------------------------------------
 
     def _bootstrap(self, members: tuple[Member, ...]) -> None:
-        """Collect everybody's pledge, beginning with the own one."""
+        """Store this node's own pledge, then collect the others."""
         own = self._node.raft.id
         pledge = Pledge(cluster_id_of(own, members), own, members)
         self.reason = "collecting pledges"
@@ -204,7 +205,7 @@ class Formation:
         refused: list[str] = []
         level = self._node.transport.hello.level
 
-        def answered(name: str, value: Any, error: KvnodeError | None) -> None:
+        def on_response(name: str, value: Any, error: KvnodeError | None) -> None:
             nonlocal missing, level
             missing -= 1
             if error is not None or value is None or value[1] is not True:
@@ -212,35 +213,37 @@ class Formation:
             else:
                 level = min(level, value[0].level)
             if missing == 0 and not refused:
-                self._found(pledge, level)
+                self._create_cluster(pledge, level)
             elif missing == 0:
                 self._wait(f"no pledge from {', '.join(sorted(refused))}")
 
         if not others:
-            self._found(pledge, level)
+            self._create_cluster(pledge, level)
         for member in others:
             self._node.transport.request_address(
                 member.address,
                 "pledge",
                 pledge.encode(),
                 ASK_TIMEOUT_S,
-                partial(answered, member.name),
+                partial(on_response, member.name),
             )
 
-    def _found(self, pledge: Pledge, level: int) -> None:
-        """Everybody is bound, and understands ``level``: write the cluster's first entries, then its id."""
-        assert own_pledge(self._node) == pledge, "a promised node promises itself to no other"
+    def _create_cluster(self, pledge: Pledge, level: int) -> None:
+        """Write the cluster's first entries and then its id. All members have pledged and support
+        ``level``.
+        """
+        assert own_pledge(self._node) == pledge, "the pledge changed during the bootstrap"
         if not self._node.stopped:
             entries = first_entries(pledge.members, level)
             self._write_first(entries, lambda: self._adopt(pledge.cluster_id))
 
     def serve_who(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """Another node asks whether this one is empty, and to which cluster it has promised itself."""
+        """Handle ``who``: report whether this node is empty and which cluster it has pledged to."""
         pledge = own_pledge(self._node)
         done([self._node.is_empty, pledge.cluster_id if pledge else ""], None)
 
     def serve_pledge(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """Another node asks for this node's pledge. Answers True only once it is durable."""
+        """Handle a request for this node's pledge. Responds with True only after the pledge is durable."""
         try:
             pledge = Pledge.decode(payload) if isinstance(payload, str) else None
         except ValueError:
@@ -256,7 +259,7 @@ class Formation:
             or sender.expect != expect
             or len(pledge.members) != expect
             or self._node.raft.id not in {m.node_id for m in pledge.members}
-            # The same bootstrapper may start over: it has not written the cluster it asked for before.
+            # The same bootstrapper may retry, because it has not created the cluster of the old pledge.
             or (mine is not None and mine.bootstrapper != pledge.bootstrapper)
         ):
             done(False, None)
@@ -266,29 +269,31 @@ class Formation:
     # -- joining --------------------------------------------------------------------------------------
 
     def _join(self, hello: Hello) -> None:
-        """Ask a member of a running cluster to let this node in."""
+        """Send a join request to a member of a running cluster."""
         node = self._node
         self.reason = f"asking {hello.name} to join its cluster"
         self._joining = True
 
-        def answered(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
+        def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
             self._joining = False
             if self._is_over:
                 return
             if value is not None and value[0].cluster_id == hello.cluster_id:
                 self._adopt(hello.cluster_id)
             elif isinstance(error, MembershipRefused):
-                self._wait(f"{hello.name} does not let this node in yet: {error}")
+                self._wait(f"{hello.name} rejected the join request: {error}")
             else:
                 self._wait()
 
         timeout = node.settings.leader_wait_s + ASK_TIMEOUT_S
-        node.transport.request_address(hello.address, "join", join_request(node), timeout, answered)
+        node.transport.request_address(
+            hello.address, "join", join_request(node), timeout, on_response
+        )
 
     def on_hello(self, hello: Hello) -> None:
-        """A peer introduced itself: if it is the cluster of our pledge, this node belongs to it.
+        """Adopt the pledged cluster if a peer's ``Hello`` shows that it exists.
 
-        Unless this node is the one to found it: then nobody else can know it yet.
+        This does not apply to the bootstrapper, because no peer can know the cluster before it does.
         """
         node = self._node
         pledge = own_pledge(node) if not node.cluster_id else None
@@ -300,7 +305,7 @@ class Formation:
             self._adopt(pledge.cluster_id)
 
     def _adopt(self, cluster_id: str) -> None:
-        """Belong to a cluster from now on."""
+        """Persist ``cluster_id`` as this node's cluster."""
         if not self._adopting:
             self._adopting = True
             self._save(cluster_id, "", lambda: self._adopted(cluster_id))

@@ -19,27 +19,28 @@ from kvnode.replica.node import Node
 
 LOOK_S: Final = 3.0
 LOOKS: Final = 4
-"""So many without a gain."""
+"""A node is stuck after this many consecutive checks without a gain."""
 DISK_HUNG_S: Final = LOOKS * LOOK_S
 """A node is not ready while a write to its log has been pending for this long."""
 
 
 class Lag:
-    """How far one node is behind, from look to look."""
+    """Tracks how far one node is behind across successive checks."""
 
     __slots__ = ("_goal", "entries", "is_stuck", "looks")
 
     def __init__(self) -> None:
-        """Not looked at yet."""
         self._goal = 0
         self.entries = 0
-        """Between the node and what was committed at the last look."""
+        """Number of committed entries that the node lacked at the last check."""
         self.looks = 0
-        """In a row in which it was behind and did not gain."""
+        """Consecutive checks in which the node was behind and did not gain."""
         self.is_stuck = False
 
     def look(self, position: int, goal: int | None) -> bool:
-        """Note how far the node is and what is committed by now (None: not known). Returns news."""
+        """Record the node's position and the commit index, if known. Return whether ``is_stuck``
+        changed.
+        """
         before, entries = self.is_stuck, max(0, (goal or self._goal) - position)
         if position >= self._goal:
             self.looks, self.is_stuck = 0, False
@@ -53,12 +54,12 @@ class Lag:
 
     @property
     def stuck_s(self) -> float:
-        """For how long it has not gained, once that is too long; else 0."""
+        """Seconds without a gain if the node is stuck, otherwise 0."""
         return self.looks * LOOK_S if self.is_stuck else 0.0
 
 
 class LagMonitor:
-    """Looks at this node while it follows, and at the others while it leads."""
+    """Monitors this node's lag on a follower, and the other members' lag on the leader."""
 
     def __init__(
         self,
@@ -66,27 +67,28 @@ class LagMonitor:
         read: Callable[[Consistency, Done[ReadView]], None],
         is_copying_to: Callable[[NodeId], bool],
     ) -> None:
-        """Nothing is known yet.
+        """Store the dependencies.
 
         Args:
             node: This node.
-            read: Waits until its store may be read.
-            is_copying_to: Whether it sends a member a snapshot; the stream itself watches how that goes on.
+            read: Waits until the local store can serve a read.
+            is_copying_to: Whether a snapshot is being sent to a member. The stream monitors its own
+                progress.
         """
         self._node = node
         self._read = read
         self._is_copying_to = is_copying_to
         self.start_index = Index(0)
-        """What was committed when the first leader since the start was heard; 0 before."""
+        """The applied index when this node first caught up with a leader after startup; 0 until then."""
         self._asking = False
         self._own = Lag()
         self._members: dict[NodeId, Lag] = {}
         self._ticks = 0
-        """Since the last look."""
+        """Ticks since the last check."""
         self._stalled_s = 0.0
 
     def learn_start(self) -> None:
-        """Once, after the start: how far is the cluster? Ready means that we got there."""
+        """Set ``start_index`` with one consistent read after startup. Readiness depends on it."""
         if self.start_index or self._asking or self._node.raft.leader_id is None:
             return
         self._asking = True
@@ -99,7 +101,9 @@ class LagMonitor:
         self._read(Consistency.CONSISTENT, known)
 
     def tick(self, ticks: int, stalled_s: float) -> None:
-        """Advance by ``ticks`` and check if due. ``stalled_s`` is the oldest pending log write's age."""
+        """Advance by ``ticks`` and run a check if due. ``stalled_s`` is the age of the oldest pending
+        log write.
+        """
         node = self._node
         self._stalled_s = stalled_s
         self._ticks += ticks
@@ -108,24 +112,24 @@ class LagMonitor:
         self._ticks = 0
         if node.is_leader:
             self._own = Lag()
-            self._look_at_members()
+            self._check_members()
             return
         self._members = {}
         leader = node.raft.leader_id
         if leader is not None and node.cluster_id:
             timeout_s = node.settings.read_index_timeout_s
-            node.transport.request(leader, "read_index", None, timeout_s, self._answered)
+            node.transport.request(leader, "read_index", None, timeout_s, self._on_read_index)
 
-    def _answered(self, index: Any, _error: KvnodeError | None) -> None:
+    def _on_read_index(self, index: Any, _error: KvnodeError | None) -> None:
         node = self._node
         if not node.stopped and not node.is_leader:
             known = index if type(index) is int else None
             log = node.raft.log
-            # The commit index alone also advances over entries that the disk has not taken.
+            # The commit index alone would also advance over entries that are not synced yet.
             if self._own.look(min(log.commit_index, log.stable_index), known):
-                self._tell(node.raft.id, self._own)
+                self._report(node.raft.id, self._own)
 
-    def _look_at_members(self) -> None:
+    def _check_members(self) -> None:
         raft = self._node.raft
         known, self._members = self._members, {}
         for node_id in raft.reachable() - {raft.id}:
@@ -133,22 +137,22 @@ class LagMonitor:
             if self._is_copying_to(node_id):
                 continue
             if lag.look(raft.match_index(node_id), raft.log.commit_index):
-                self._tell(node_id, lag)
+                self._report(node_id, lag)
 
-    def _tell(self, node_id: NodeId, lag: Lag) -> None:
+    def _report(self, node_id: NodeId, lag: Lag) -> None:
         member = self._node.raft.membership.member(node_id)
         fields = {"member": member.name if member is not None else node_id, "behind": lag.entries}
         event = "member_stuck" if lag.is_stuck else "member_caught_up"
         self._node.trace(event, {**fields, "seconds": lag.looks * LOOK_S})
 
     def stuck_s(self, node_id: NodeId) -> float:
-        """Leader: for how long a member has been behind without a gain; 0: it is not stuck."""
+        """Leader: return how long a member has been stuck, in seconds, or 0 if it is not."""
         lag = self._members.get(node_id)
         return lag.stuck_s if lag is not None else 0.0
 
     @property
     def own_stuck_s(self) -> float:
-        """For how long this node has been behind without a gain; 0 unless it is stuck."""
+        """How long this node has been stuck, in seconds, or 0 if it is not."""
         return self._own.stuck_s
 
     @property
@@ -159,4 +163,6 @@ class LagMonitor:
         own = self._own
         if not own.is_stuck:
             return ""
-        return f"{own.entries} entries behind the leader, and no nearer for {own.stuck_s:.0f} s"
+        return (
+            f"{own.entries} entries behind the leader, and not catching up for {own.stuck_s:.0f} s"
+        )

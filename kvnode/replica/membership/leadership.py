@@ -1,4 +1,4 @@
-"""Asking the leader, and handing leadership over."""
+"""Requests to the leader, and leadership transfer."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ from kvnode.replica.node import Node
 
 
 class Leadership:
-    """What only the leader can do goes one hop to it."""
+    """Sends leader-only requests to the leader, with at most one hop, and transfers leadership."""
 
     def __init__(self, node: Node) -> None:
-        """Nothing is under way."""
         self._node = node
 
     def ask(self, method: str, payload: Any, done: Done[Any]) -> None:
-        """Ask the leader, which is another node. Errors: ``NoLeader`` when none is known."""
+        """Send a request from a follower to the leader. Fails with ``NoLeader`` if none is known."""
         node = self._node
         leader = node.raft.leader_id
         if leader is None or leader == node.raft.id:
@@ -27,16 +26,16 @@ class Leadership:
         node.transport.request(leader, method, payload, node.patience_s, done)
 
     def transfer(self, target: NodeId | None, done: Done[Any]) -> None:
-        """Hand leadership over, wherever it is now."""
+        """Transfer leadership. On a follower, the request is forwarded to the leader."""
         if self._node.is_leader:
             self.transfer_here(target, done)
         else:
             self.ask("transfer", target or "", done)
 
     def transfer_here(self, target: NodeId | None, done: Done[Any]) -> None:
-        """This node, as the leader, hands over; answers once somebody else leads.
+        """Leader: transfer leadership, and call ``done`` with the new leader's id once it is known.
 
-        Without a target the voter takes over that holds most.
+        Without a ``target``, the most up-to-date reachable voter is chosen.
         """
         node, raft = self._node, self._node.raft
         if not node.is_leader:
@@ -46,7 +45,7 @@ class Leadership:
         if target is None and others:
             target = max(others, key=raft.match_index)
         if target is None or target not in raft.membership.voters or target == raft.id:
-            error = MembershipRefused("there is no other voter to hand leadership to")
+            error = MembershipRefused("there is no other voter to transfer leadership to")
             node.scheduler.call_soon(done, None, error)
             return
         raft.transfer_leadership(target)
@@ -55,7 +54,9 @@ class Leadership:
         node.wake()
 
     def serve_transfer(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """A member asks the leader to hand over: to this id, or to whoever is best."""
+        """Handle a member's transfer request. The payload is the target's id, or empty for the best
+        voter.
+        """
         target = NodeId(payload) if isinstance(payload, str) and payload else None
         self.transfer_here(target, done)
 
@@ -64,10 +65,10 @@ class Leadership:
         if raft.term > term and raft.leader_id is not None:
             done(raft.leader_id, None)
         elif node.stopped or (node.is_leader and raft.term == term and not raft.is_transferring):
-            done(None, Timeout("leadership was not taken over in time", took_effect="no"))
+            done(None, Timeout("leadership transfer timed out", took_effect="no"))
         elif node.scheduler.time() >= deadline:
-            # Cut off: perhaps somebody took over, and it cannot be heard here.
-            done(None, Timeout("no successor was heard in time", took_effect="unknown"))
+            # This node may be partitioned from a successor that has already taken over.
+            done(None, Timeout("timed out waiting for the new leader", took_effect="unknown"))
         else:
             pause = node.settings.tick_s
             node.scheduler.call_later(pause, self._await_successor, term, deadline, done)

@@ -1,9 +1,9 @@
-"""The leader's care for the membership: admit, promote, replace, remove (RC-42 to RC-49).
+"""Membership changes on the leader: adding, promoting, replacing and removing members (RC-42 to RC-49).
 
-Everything goes through the log, one change at a time, under the core's guards. Nothing here acts on
-discovery: a member leaves because an operator says so, because a new incarnation of the same name has caught
-up in its place, because its StatefulSet has no place for it (``scaling``), or because it was silent for
-very long (``autopilot``).
+Every change goes through the log, one at a time, and is subject to the Raft core's safety checks.
+Discovery never removes a member. A member is removed only at an operator's request, when a new node
+with the same name has replaced it, when its StatefulSet was scaled down (``scaling``), or after it has
+been unreachable for a long time (``autopilot``).
 """
 
 from __future__ import annotations
@@ -24,25 +24,24 @@ READMIT_S_MAX = 3600.0
 
 
 class MembershipManager:
-    """Runs on every node; acts only while it leads."""
+    """Changes the membership. It runs on every node but is active only on the leader."""
 
     def __init__(self, node: Node, leadership: Leadership, commits: CommitWaiters) -> None:
-        """Nothing under way."""
         self._node = node
         self._leadership = leadership
         self._commits = commits
         self._caught_up_since: dict[NodeId, float] = {}
         self._refusals: dict[NodeId, str] = {}
-        self._kept_out_since: dict[str, float] = {}
-        """When this node learned of each name that the membership keeps out."""
+        self._banned_since: dict[str, float] = {}
+        """For each banned name, when this node learned of the ban."""
 
-    # -- several times a second -------------------------------------------------------------------
+    # -- periodic work ----------------------------------------------------------------------------
 
     def run(self, now: float) -> None:
-        """One round: drop what was replaced, then promote what has caught up; one change at a time."""
+        """Propose the most urgent pending change, if any. Runs several times a second."""
         raft = self._node.raft
         names = [name for name, _ in raft.membership.kept_out]
-        self._kept_out_since = {name: self._kept_out_since.get(name, now) for name in names}
+        self._banned_since = {name: self._banned_since.get(name, now) for name in names}
         if raft.role is not Role.LEADER or not raft.has_term_commit:
             self._caught_up_since.clear()
             return
@@ -54,7 +53,7 @@ class MembershipManager:
                 return
 
     def _watch_learners(self, now: float) -> None:
-        """Since when each learner has kept up without a break (RC-44, thesis §4.2.1)."""
+        """Track since when each learner has continuously kept up (RC-44, thesis §4.2.1)."""
         membership = self._node.raft.membership
         self._caught_up_since = {
             learner: self._caught_up_since.get(learner, now)
@@ -69,9 +68,11 @@ class MembershipManager:
         return near and raft.is_reachable(learner)
 
     def _changes(self, now: float) -> list[tuple[str, NodeId, Membership]]:
-        """What could be done, best first: a guard may refuse the first and allow the next.
+        """Return the pending changes, most urgent first. A safety check may reject one and allow the
+        next.
 
-        A dead voter that was replaced goes before anybody new counts: it is what a quorum misses.
+        A dead voter that has been replaced is removed before any promotion, because it weakens the
+        quorum.
         """
         raft = self._node.raft
         membership = raft.membership
@@ -94,26 +95,30 @@ class MembershipManager:
         changes += [
             ("name_let_in_again", raft.id, membership.keeping_out(name, 0))
             for name, _ in membership.kept_out
-            if not self._kept_out_s(name)
+            if not self._ban_remaining_s(name)
         ]
         return changes
 
-    def _kept_out_s(self, name: str) -> float:
-        """For how much longer a name stays out; 0: it may come in."""
+    def _ban_remaining_s(self, name: str) -> float:
+        """Return the seconds until a name may rejoin, or 0 if it is not banned."""
         now = self._node.scheduler.time()
         for kept, seconds in self._node.raft.membership.kept_out:
             if kept == name:
-                return max(0.0, self._kept_out_since.get(name, now) + seconds - now)
+                return max(0.0, self._banned_since.get(name, now) + seconds - now)
         return 0.0
 
     def _is_lost(self, read_replica: NodeId) -> bool:
-        """Whether nothing was heard of a read replica for the grace: it costs no vote to remove it."""
+        """Whether a read replica has been unreachable for its grace period. Removing it cannot affect
+        quorum.
+        """
         settings = self._node.settings
         silent_s = self._node.raft.ticks_since_heard(read_replica) * settings.tick_s
         return 0 < settings.read_replica_grace_s <= silent_s
 
     def _is_replaced(self, member: Member) -> bool:
-        """Whether a newer incarnation of the same name votes in this silent one's place (RC-49)."""
+        """Whether a member is unreachable and a reachable voter with the same name has replaced it
+        (RC-49).
+        """
         raft = self._node.raft
         reachable = raft.reachable()
         return member.node_id not in reachable and any(
@@ -134,18 +139,19 @@ class MembershipManager:
         return True
 
     def _note_refusal(self, event: str, node_id: NodeId, reason: str) -> None:
-        """Say once why a change must wait; it is tried again several times a second."""
+        """Log why a change was rejected, but only once, because it is retried several times a second."""
         if self._refusals.get(node_id) != reason:
             self._refusals[node_id] = reason
             fields = {"wanted": event, "member": node_id, "reason": reason}
             self._node.trace("membership_refused", fields)
 
-    # -- asked by others ----------------------------------------------------------------------------
+    # -- requests -----------------------------------------------------------------------------------
 
     def admit(self, member: Member, done: Done[Any], *, read_replica: bool = False) -> None:
-        """Admit a node as a learner, for good if it is a read replica; answers when that is committed.
+        """Add a node as a learner or read replica, and call ``done`` when the change is committed.
 
-        The answer is the leader's id. Errors: ``NotLeader``, ``MembershipRefused`` (try again).
+        The result is the leader's id. Errors: ``NotLeader``, and ``MembershipRefused``, which can be
+        retried.
         """
         raft = self._node.raft
         if raft.role is not Role.LEADER:
@@ -155,14 +161,14 @@ class MembershipManager:
         if membership.member(member.node_id) is not None:
             done(raft.id, None)
             return
-        wait_s = self._kept_out_s(member.name)
+        wait_s = self._ban_remaining_s(member.name)
         if wait_s > 0:
-            text = f"{member.name} was removed to be stopped, and is let in again in {wait_s:.0f} s"
+            text = f"{member.name} was removed before a shutdown and can rejoin in {wait_s:.0f} s"
             done(None, MembershipRefused(text))
             return
         namesakes = [m.node_id for m in membership.members if m.name == member.name]
         if raft.reachable().intersection(namesakes):
-            text = f"a live member is already called {member.name}: two nodes cannot share a name"
+            text = f"a live member is already named {member.name}: two nodes cannot share a name"
             done(None, MembershipRefused(text))
             return
         wanted = membership.keeping_out(member.name, 0)
@@ -176,7 +182,7 @@ class MembershipManager:
     def remove(self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0) -> None:
         """Remove a member, through the leader; see ``ReplicaFacade.remove_member``.
 
-        A leader that removes itself hands over first.
+        A leader that removes itself transfers leadership first.
         """
         node = self._node
         payload = [node_id, round(readmit_s)] if readmit_s else node_id
@@ -195,20 +201,21 @@ class MembershipManager:
             self.remove_here(node_id, done, readmit_s=readmit_s)
 
     def serve_remove(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """A member asks the leader to remove one: ``id``, or ``[id, readmit_s]``."""
+        """Handle a member's removal request. The payload is ``id`` or ``[id, readmit_s]``."""
         match payload:
             case str(node_id):
                 self.remove_here(NodeId(node_id), done)
             case (str(node_id), int(readmit_s)):
                 self.remove_here(NodeId(node_id), done, readmit_s=readmit_s)
             case _:
-                done(None, RemoteProtocolError("a removal has the wrong form"))
+                done(None, RemoteProtocolError("malformed removal request"))
 
     def remove_here(self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0) -> None:
-        """Leader: remove a member; answers when that is committed, at once for one that was removed before.
+        """Leader: remove a member, and call ``done`` on commit, or immediately if it was already
+        removed.
 
-        Its name stays out for ``readmit_s``: a pod that is removed ahead of its end is started again by
-        Kubernetes at once, and would be back before the StatefulSet is smaller.
+        Its name cannot rejoin for ``readmit_s``. Kubernetes immediately restarts a pod that exits after
+        its removal, and the pod would otherwise rejoin before the StatefulSet is scaled down.
         """
         raft = self._node.raft
         if raft.role is not Role.LEADER:
@@ -218,16 +225,17 @@ class MembershipManager:
         elif raft.membership.member(node_id) is None:
             done(None, MembershipRefused(f'id "{node_id}" was not found in the Raft configuration'))
         else:
-            kept_s = round(max(0.0, min(readmit_s, READMIT_S_MAX)))
-            self._remove_when_safe(node_id, kept_s, raft.ticks, done)
+            ban_s = round(max(0.0, min(readmit_s, READMIT_S_MAX)))
+            self._remove_when_safe(node_id, ban_s, raft.ticks, done)
 
     def _remove_when_safe(
-        self, node_id: NodeId, kept_s: int, asked_at: int, done: Done[Any]
+        self, node_id: NodeId, ban_s: int, asked_at: int, done: Done[Any]
     ) -> None:
-        """Remove a member once a majority of who is left has answered after it was asked for.
+        """Remove a member once a majority of the remaining voters has responded since tick
+        ``asked_at``.
 
-        The core's guard believes whoever was heard within an election time-out. When several nodes go at
-        once, one that has just died could so be counted upon, and the change never be committed.
+        The core's check trusts every voter heard from within an election timeout. When several nodes
+        stop together, it could count one that has just died, and the change would never be committed.
         """
         node, raft = self._node, self._node.raft
         if raft.role is not Role.LEADER or node.stopped:
@@ -235,23 +243,25 @@ class MembershipManager:
             return
         left = raft.membership.without(node_id)
         member = raft.membership.member(node_id)
-        if kept_s and member is not None:
-            left = left.keeping_out(member.name, kept_s)
+        if ban_s and member is not None:
+            left = left.keeping_out(member.name, ban_s)
         unchanged = left.voters == raft.membership.voters
-        # Nobody left is for the core to refuse.
+        # The core rejects the removal of the last voter.
         if unchanged or not left.voters or has_majority(left.voters, raft.heard_since(asked_at)):
             self._change("member_removed", node_id, left, done)
         elif raft.ticks - asked_at > node.settings.election_ticks:
-            text = "the voters that would be left do not answer: without it they are no majority"
+            text = "a majority of the remaining voters is not responding"
             done(None, MembershipRefused(text))
         else:
             again = self._remove_when_safe
-            node.scheduler.call_later(node.settings.tick_s, again, node_id, kept_s, asked_at, done)
+            node.scheduler.call_later(node.settings.tick_s, again, node_id, ban_s, asked_at, done)
 
     def remove_lost(
         self, event: str, node_id: NodeId, about: dict[str, Any], done: Done[Any]
     ) -> None:
-        """Leader: remove a member that nobody asked to remove, and trace ``event``, or why it must stay."""
+        """Leader: remove a dead member on its own initiative, and log ``event`` or why the removal
+        failed.
+        """
 
         def removed(value: Any, error: KvnodeError | None) -> None:
             if error is None:
@@ -263,10 +273,10 @@ class MembershipManager:
         self.remove_here(node_id, removed)
 
     def force_leave(self, name: str, done: Done[Any]) -> None:
-        """Remove the members of this name or id that nothing is heard of, through the leader.
+        """Remove the unreachable members with this name or id, through the leader.
 
-        Whoever is alive stays, as in Consul, where it would deny that it left. Answers whether there is
-        such a member at all.
+        A live member stays, as in Consul, where it would refute the leave. The result is whether any
+        member matched.
         """
         node, raft = self._node, self._node.raft
         if not node.is_leader:
@@ -280,7 +290,7 @@ class MembershipManager:
             node.scheduler.call_soon(done, bool(found), None)
 
     def serve_force_leave(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """A member asks the leader; see ``force_leave``."""
+        """Handle a member's ``force_leave`` request."""
         self.force_leave(str(payload), done)
 
     def _remove_all(self, node_ids: list[NodeId], done: Done[Any]) -> None:
@@ -297,7 +307,7 @@ class MembershipManager:
         self.remove_here(first, removed)
 
     def _change(self, event: str, node_id: NodeId, wanted: Membership, done: Done[Any]) -> None:
-        """Answer with this leader's id when the change is committed."""
+        """Propose a change, and call ``done`` with this leader's id once it is committed."""
         try:
             position = self._propose(event, node_id, wanted)
         except (MembershipRefused, NotLeader) as error:

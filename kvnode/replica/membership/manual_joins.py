@@ -1,4 +1,4 @@
-"""Addresses that somebody named by hand (``/agent/join``), besides those that discovery knows."""
+"""Addresses passed to ``/agent/join``, which are tried in addition to those from discovery."""
 
 from __future__ import annotations
 
@@ -11,25 +11,24 @@ from kvnode.replica.node import Node
 
 ADDRESS_CHARACTERS_MAX: Final = 512
 INVITATIONS_MAX: Final = 16
-"""The newest are tried."""
+"""Only this many of the most recent addresses are kept."""
 ASK_TIMEOUT_S: Final = 2.0
 
 
 class Invitations:
-    """Where an empty node looks for a cluster as well; who belongs together is decided as always."""
+    """Additional addresses at which an empty node looks for a cluster. The usual join rules apply."""
 
     def __init__(self, node: Node) -> None:
-        """Nobody named any."""
         self._node = node
         self._addresses: dict[str, None] = {}
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The newest last."""
+        """The addresses, oldest first."""
         return tuple(self._addresses)
 
     def add(self, address: str) -> None:
-        """Somebody named an address; the next round asks there too."""
+        """Add an address for the next discovery round. Ignored unless this node is empty."""
         if self._node.is_empty and 0 < len(address) <= ADDRESS_CHARACTERS_MAX:
             self._addresses.pop(address, None)
             self._addresses[address] = None
@@ -37,14 +36,14 @@ class Invitations:
                 del self._addresses[next(iter(self._addresses))]
 
     def serve_invite(self, sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """Another node wants this one to look for a cluster where it is itself."""
+        """Handle ``invite``: look for a cluster at the sender's address too."""
         self.add(sender.address)
         done(True, None)
 
     def join(self, address: str, done: Done[str]) -> None:
-        """Look at this address as well; see ``ReplicaFacade.join``.
+        """Contact the node at ``address``; see ``ReplicaFacade.join``.
 
-        Two nodes without a cluster learn of each other; a node without one looks where the other is.
+        Each of the two nodes that has no cluster yet adds the other's address to its discovery rounds.
         """
         node = self._node
         try:
@@ -56,12 +55,12 @@ class Invitations:
         beside = beside_serf(given, own.port, node.settings.serf_port)
         self._ask(str(given), str(beside) if beside not in (None, own) else "", done)
 
-    def _ask(self, address: str, otherwise: str, done: Done[str]) -> None:
+    def _ask(self, address: str, fallback: str, done: Done[str]) -> None:
         transport = self._node.transport
 
-        def answered(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
-            if value is None and otherwise:
-                self._ask(otherwise, "", done)
+        def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
+            if value is None and fallback:
+                self._ask(fallback, "", done)
                 return
             if value is None:
                 done(None, error)
@@ -75,4 +74,4 @@ class Invitations:
                 )
             done(hello.name, None)
 
-        transport.request_address(address, "who", None, ASK_TIMEOUT_S, answered)
+        transport.request_address(address, "who", None, ASK_TIMEOUT_S, on_response)

@@ -1,4 +1,4 @@
-"""Says once, for whoever reads the log, that there has been no leader for a while, and who is missing."""
+"""Logs once per outage that the cluster has had no leader for a while, and which voters are unreachable."""
 
 from __future__ import annotations
 
@@ -8,27 +8,26 @@ from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.node import Node
 
 OUTAGE_MS: Final = 15_000
-"""Elections take less, and so does a node that restarts."""
+"""Longer than an election or a node restart takes."""
 
 
 class OutageReport:
-    """Looks at how long a node has known no leader."""
+    """Watches how long this node has been without a leader."""
 
     def __init__(self, node: Node, contact: LeaderContact) -> None:
-        """Nothing has been said."""
         self._node = node
         self._contact = contact
-        self._said = False
+        self._reported = False
 
     def look(self) -> None:
-        """Trace ``no_leader`` once in each time without one."""
+        """Log ``no_leader`` once the outage exceeds ``OUTAGE_MS``, at most once per outage."""
         lost_ms = self._contact.lost_ms()
         if lost_ms < OUTAGE_MS:
-            self._said = False
+            self._reported = False
             return
-        if self._said:
+        if self._reported:
             return
-        self._said = True
+        self._reported = True
         node = self._node
         membership = node.raft.membership
         connected = node.transport.connected()

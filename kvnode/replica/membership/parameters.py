@@ -1,4 +1,4 @@
-"""Autopilot's parameters: how the leader looks after the members."""
+"""The autopilot configuration and its defaults."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from kvnode.store.commands.cluster import AutopilotConfiguration
 
 NS: Final = 10**9
 CONTACT_THRESHOLD_S: Final = 0.2
-"""Consul's default; with slower heartbeats two of them."""
+"""Consul's default for ``LastContactThreshold``. Two heartbeat intervals are used if that is longer."""
 TRAILING_LOGS_MAX: Final = 250
 
 
 def autopilot_configuration(node: Node) -> AutopilotConfiguration:
-    """What is set, or what a cluster begins with; the indexes are 0 then."""
+    """Return the stored autopilot configuration, or the defaults, whose indexes are 0."""
     stored = node.store.autopilot()
     if stored is not None:
         return stored

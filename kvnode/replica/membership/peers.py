@@ -1,4 +1,4 @@
-"""Whom to stay connected with, and looking for those who cannot be reached (RC-53, RC-56)."""
+"""Decides which peers to stay connected to, and searches for unreachable ones (RC-53, RC-56)."""
 
 from __future__ import annotations
 
@@ -13,33 +13,32 @@ from kvnode.replica.membership.bootstrap import Pledge
 from kvnode.replica.node import Node
 
 WHERE_MAX = 64
-"""Nodes asked for in one question."""
+"""Maximum number of nodes in one ``where`` request."""
 WHERE_TIMEOUT_S = 1.0
 
 
 class PeerFinder:
-    """Keeps the transport's list of peers and their candidate addresses true."""
+    """Keeps the transport's peers and their candidate addresses up to date."""
 
     def __init__(
         self, node: Node, book: AddressBook, discover: Callable[[Done[list[str]]], None]
     ) -> None:
-        """Know nobody."""
         self._node = node
         self._book = book
         self._discover = discover
-        self._looking = False
-        self._next_look = 0.0
+        self._discovering = False
+        self._next_search_at = 0.0
         self._peers: dict[NodeId, tuple[str, ...]] = {}
 
     def on_hello(self, hello: Hello) -> None:
-        """A peer introduced itself, perhaps from a new address."""
+        """Record a peer's ``Hello``, which may contain a new address."""
         if self._book.learn(hello):
             self.refresh()
 
     def look(self, now: float) -> None:
-        """While a member cannot be reached, ask the others and discovery for addresses (RC-53)."""
+        """While a member is unreachable, ask the other members and discovery for addresses (RC-53)."""
         node = self._node
-        if self._looking or now < self._next_look or not node.cluster_id:
+        if self._discovering or now < self._next_search_at or not node.cluster_id:
             return
         connected = node.transport.connected()
         membership = node.raft.membership
@@ -49,13 +48,13 @@ class PeerFinder:
             return
         self._ask(missing, [peer for peer in needed if connected.get(peer)])
         if not node.settings.has_discovery:
-            self._next_look = now + self._pause()
+            self._next_search_at = now + self._pause()
             return
-        self._looking = True
+        self._discovering = True
 
         def found(addresses: list[str] | None, _error: KvnodeError | None) -> None:
-            self._looking = False
-            self._next_look = node.scheduler.time() + self._pause()
+            self._discovering = False
+            self._next_search_at = node.scheduler.time() + self._pause()
             if addresses and not node.stopped:
                 self._book.seeds = list(addresses)
                 self.refresh()
@@ -64,10 +63,12 @@ class PeerFinder:
         self._discover(found)
 
     def _ask_to_join_again(self, addresses: list[str]) -> None:
-        """A node that was let in and has not heard of anybody since asks to be let in again.
+        """Repeat the join request if this node was admitted but has had no contact with the cluster
+        since.
 
-        Its log is empty, so it knows no member to dial, and was removed perhaps before anybody dialled it:
-        whoever is asked says so (RC-47). For a member the answer changes nothing.
+        Its log is empty, so it knows no member to dial. It may have been removed before any member
+        dialed it, in which case the contacted node reports that (RC-47). If it is still a member, the
+        request has no effect.
         """
         node = self._node
         if node.raft.membership.members or any(node.transport.connected().values()):
@@ -83,21 +84,21 @@ class PeerFinder:
         return self._node.settings.discovery_interval_s * (1 + 2 * self._node.rng.random())
 
     def _ask(self, missing: list[NodeId], connected: list[NodeId]) -> None:
-        """Ask one of those we see where those are that we do not see: it may have heard from them."""
+        """Ask a random connected peer for the addresses of the unreachable ones."""
         node = self._node
         if not missing or not connected:
             return
 
-        def answered(value: Any, error: KvnodeError | None) -> None:
-            if error is None and not node.stopped and _take(self._book, missing, value):
+        def on_response(value: Any, error: KvnodeError | None) -> None:
+            if error is None and not node.stopped and _learn_addresses(self._book, missing, value):
                 self.refresh()
 
         payload = [str(peer) for peer in missing[:WHERE_MAX]]
         asked = node.rng.choice(connected)
-        node.transport.request(asked, "where", payload, WHERE_TIMEOUT_S, answered)
+        node.transport.request(asked, "where", payload, WHERE_TIMEOUT_S, on_response)
 
     def refresh(self) -> None:
-        """Tell the transport whom to stay connected with, and where they may be found."""
+        """Pass the current peers and their candidate addresses to the transport."""
         node = self._node
         membership = node.raft.membership
         wanted = set(membership.voters | membership.learners)
@@ -106,14 +107,14 @@ class PeerFinder:
             wanted |= {member.node_id for member in pledge.members}
             membership = Membership(members=pledge.members)
         else:
-            # Our membership may be old, or not there yet: a leader, or a candidate, that we do not know
-            # as a member needs our answers all the same (RC-20). Those who were removed do not; but a
-            # removal that is not committed may be one that just this leader is going to take back (RC-42).
+            # The local membership may be stale or missing, and a leader or candidate that is not in it
+            # still needs responses (RC-20). Removed nodes are excluded only once the removal is
+            # committed, because that same leader may be about to roll it back (RC-42).
             log = node.raft.log
             removed = log.membership_at(log.commit_index).removed
             wanted |= self._book.seen_lately(node.cluster_id) - frozenset(removed)
         if node.raft.id in membership.read_replicas:
-            # They have nothing to tell each other, and a hundred would keep ten thousand connections.
+            # Read replicas do not talk to each other; a hundred would need ten thousand connections.
             wanted -= membership.read_replicas
         wanted.discard(node.raft.id)
         own = node.transport.hello.address
@@ -124,37 +125,39 @@ class PeerFinder:
 
 
 def own_pledge(node: Node) -> Pledge | None:
-    """The promise that this node has given to a cluster that is being founded, if any."""
+    """Return this node's pledge to a cluster that is being bootstrapped, if any."""
     text = node.identity.record.pledge
     return Pledge.decode(text) if text else None
 
 
 def join_request(node: Node) -> list[Any]:
-    """What a node says when it asks to be let in; see ``requests.service``."""
+    """Return the payload of this node's join request; see ``admission``."""
     member: list[Any] = list(node.own_member())
     return [*member, True] if node.settings.read_replica else member
 
 
 def serve_where(book: AddressBook, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-    """Answer a member with id, boot number and address of the nodes it asks for that were heard of here."""
+    """Handle ``where``: respond with the id, boot number and address of each requested node that is
+    known.
+    """
     if (
         not isinstance(payload, (list, tuple))
         or len(payload) > WHERE_MAX
         or not all(isinstance(node, str) for node in payload)
     ):
-        done(None, RemoteProtocolError("a question about addresses has the wrong form"))
+        done(None, RemoteProtocolError("malformed address request"))
         return
     heard = [book.hello_of(NodeId(node)) for node in payload]
     done([[hello.node_id, hello.boot, hello.address] for hello in heard if hello is not None], None)
 
 
-def _take(book: AddressBook, asked: list[NodeId], answer: Any) -> bool:
-    """Note what another node heard; what does not answer the question is dropped. Returns news."""
-    news = False
+def _learn_addresses(book: AddressBook, asked: list[NodeId], answer: Any) -> bool:
+    """Record the valid, requested rows of a ``where`` response, and return whether any was new."""
+    changed = False
     for row in answer if isinstance(answer, (list, tuple)) else ():
         match row:
             case [str(node), int(boot), str(address)] if node in asked and 0 < len(address) <= 512:
-                news |= book.learn_address(NodeId(node), boot, address)
+                changed |= book.learn_address(NodeId(node), boot, address)
             case _:
                 continue
-    return news
+    return changed

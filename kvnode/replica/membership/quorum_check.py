@@ -1,15 +1,15 @@
-"""Whether the others are a majority without a node that is to stop (RC-57).
+"""Checks whether the other voters keep a quorum when this node stops (RC-57).
 
-Whoever restarts nodes one by one may not look at the others: the controller of a ``Parallel`` StatefulSet
-restarts the highest pod also while another one is down, and with both gone three nodes have no majority. So
-the node itself looks, and stays until the voters that the leader calls healthy are a majority without it.
+A rolling restart does not always check the other nodes. The controller of a ``Parallel`` StatefulSet
+restarts the highest pod even while another is down, which leaves a three-node cluster without a quorum.
+A stopping node therefore waits until the other voters that the leader considers healthy are a majority.
 
-Nodes that stop say so in their introduction (``Hello.stopping``; builds that do not know it skip it). That
-settles two cases:
+A node announces its shutdown in ``Hello.stopping``, which older versions ignore. That resolves two
+cases:
 
-- Everybody who is there stops: nobody is left to be served, and nobody waits.
-- Some stop at the same moment, and others stay: they go in the order of their ids, each once those before it
-  are back.
+- If all reachable voters are stopping, the whole cluster is shutting down and no node waits.
+- If some voters stop at the same time and others stay, they stop in the order of their ids, each after
+  the previous ones are back.
 """
 
 from __future__ import annotations
@@ -26,46 +26,45 @@ from kvnode.replica.node import Node
 
 
 class QuorumCheck:
-    """One stopping node's view of the others."""
+    """A stopping node's view of the other voters."""
 
     def __init__(
         self, node: Node, book: AddressBook, ask_health: Callable[[Done[ClusterHealth]], None]
     ) -> None:
-        """Nobody was looked at yet."""
         self._node = node
         self._book = book
         self._ask_health = ask_health
         self._asking = False
         self._healthy: frozenset[NodeId] = frozenset()
-        """Voters that the leader called healthy last; nobody while there is no leader to ask."""
+        """The healthy voters in the leader's latest report; empty while there is no leader."""
 
     def ask(self) -> None:
-        """Ask the leader who is healthy; ``missing`` goes by the newest answer."""
+        """Request a health report from the leader. ``missing`` uses the latest response."""
         if self._asking:
             return
         self._asking = True
 
-        def answered(health: ClusterHealth | None, _error: KvnodeError | None) -> None:
+        def on_response(health: ClusterHealth | None, _error: KvnodeError | None) -> None:
             self._asking = False
             servers = health.servers if health is not None else ()
             self._healthy = frozenset(s.node_id for s in servers if s.healthy and s.voter)
 
-        self._ask_health(answered)
+        self._ask_health(on_response)
 
     @property
     def is_possible(self) -> bool:
-        """Whether the others can be a majority at all: not those of one or two; and a learner is in none."""
+        """Whether waiting can help. It cannot with only one or two voters, or if this node is a learner."""
         raft = self._node.raft
         return can_go(raft.id, raft.membership.voters)
 
     def staying(self) -> frozenset[NodeId]:
-        """Other voters that can be reached and do not stop."""
+        """Return the other voters that are connected and not stopping."""
         connected = self._node.transport.connected()
         others = self._node.raft.membership.voters - {self._node.raft.id}
         return frozenset(n for n in others if connected.get(n)) - self._stopping()
 
     def missing(self) -> list[str]:
-        """Names of the voters that must be up and have caught up before this node may go; none: it may."""
+        """Return the names of the voters that this node is waiting for; empty if it may stop."""
         raft = self._node.raft
         missing = missing_voters(
             raft.id, raft.membership.voters, self._healthy, self._stopping(), self.staying()
@@ -79,7 +78,7 @@ class QuorumCheck:
 
 
 def can_go(own: NodeId, voters: Set[NodeId]) -> bool:
-    """Return whether there is any use in waiting for others before ``own`` stops."""
+    """Return whether ``own`` is a voter and the other voters are numerous enough to form a quorum."""
     return own in voters and len(voters) - 1 >= majority(len(voters))
 
 
@@ -90,18 +89,18 @@ def missing_voters(
     stopping: Set[NodeId],
     staying: Set[NodeId],
 ) -> Set[NodeId]:
-    """Return the other voters of whom one more is needed before ``own`` may stop; none: it may.
+    """Return the other voters that ``own`` is waiting for, or an empty set if it may stop.
 
     Args:
-        own: Who wants to stop.
-        voters: All of them.
-        healthy: Up and caught up.
-        stopping: Those that said so, also when they are gone by now.
-        staying: Those that are there and did not.
+        own: The node that wants to stop.
+        voters: All voters.
+        healthy: The voters that are up and caught up.
+        stopping: The voters that announced their shutdown, including those that have since exited.
+        staying: The voters that are connected and have not announced a shutdown.
     """
     others = voters - {own}
     if not can_go(own, voters) or not staying:
         return frozenset()
     before = {node_id for node_id in stopping if node_id < own}
-    there = (healthy & others) - before
-    return frozenset() if len(there) >= majority(len(voters)) else others - there
+    available = (healthy & others) - before
+    return frozenset() if len(available) >= majority(len(voters)) else others - available

@@ -1,4 +1,4 @@
-"""How a node ends when the cluster has removed it (RC-47), or was replaced by a recovered one."""
+"""Stops a node that was removed from its cluster (RC-47), or whose cluster was replaced by a recovery."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from kvnode.replica.node import Node
 
 
 class Removal:
-    """Stores that this incarnation is over, so that the next start joins as a new one."""
+    """Records that this node id is retired, so that the next start joins with a new one."""
 
     def __init__(self, node: Node, formation: Formation, lag: LagMonitor) -> None:
-        """Still a member, as far as is known here.
+        """Store the dependencies.
 
-        ``formation`` knows whether an empty node may start over, and ``lag`` whether this one has served.
+        ``formation`` decides whether an empty node may start over, and ``lag`` knows whether this node
+        has ever been ready.
         """
         self._node = node
         self._formation = formation
@@ -24,7 +25,7 @@ class Removal:
         self.is_stored = False
 
     def removed(self, cluster_id: str) -> None:
-        """This cluster removed this incarnation: store that, then stop for good."""
+        """Handle the news that ``cluster_id`` removed this node: persist it, then stop."""
         node = self._node
         if node.stopped or self.is_known:
             return
@@ -45,9 +46,9 @@ class Removal:
     def _replaced(self, successor: str) -> None:
         """Leave a cluster that a disaster recovery has replaced.
 
-        A server stops, because the old majority must not accept writes alongside the new cluster. It keeps
-        its data, which may be the only copy of the lost writes. A read replica sets its data aside and
-        rejoins immediately.
+        A server stops, because the old majority must not accept writes alongside the new cluster. It
+        keeps its data, which may be the only copy of the lost writes. A read replica quarantines its
+        data and rejoins immediately.
         """
         node = self._node
         text = f"kvnode operator recover has replaced this node's cluster with {successor}"
@@ -59,7 +60,7 @@ class Removal:
         node.identity.set_aside(node.if_durable(lambda: node.fail(Removed(text, served=False))))
 
     def _leave(self) -> None:
-        """The node was about to stop, and goes on with that (``departure``)."""
+        """Record the removal during a graceful shutdown, which then continues (``departure``)."""
         node = self._node
         self.is_stored = True
         node.state, node.reason = "removed", "this node left the cluster"
@@ -69,5 +70,5 @@ class Removal:
         node = self._node
         node.close_requests(True)
         node.fail_requests()
-        text = "the cluster removed this node; its data is set aside at the next start"
+        text = "the cluster removed this node; its data is quarantined at the next start"
         node.fail(Removed(text, served=served))

@@ -1,18 +1,21 @@
-"""Whose volume is an old copy of itself, and what becomes of a node that is told so (RC-52, RC-54).
+"""Detects nodes that run on an old copy of their volume, and stops them (RC-52, RC-54).
 
-A volume that was brought back from a backup, or cloned, holds an older log and maybe an older vote than its
-node has told the others of; with them it could elect a leader that lacks acknowledged writes. Such a volume
-looks sound from inside. Two things give it away to the others, at its introduction:
+A volume that was restored from a backup or cloned has an older log, and possibly an older vote, than
+its node has reported to the cluster. Such a node could help elect a leader that lacks acknowledged
+writes. The volume looks valid to the node itself, but peers can detect it from the node's ``Hello`` in
+two ways:
 
-- every process draws a number, its *run*, and every volume remembers its last runs. Every node keeps,
-  durably, the newest process of each member that it has heard of: a later one on the same volume has its run
-  among its own, and one on a copy from before has not, however often it was started;
-- it found less on its disk than it has acknowledged to the leader of the present term, who asks.
+- Every process draws a random *run* number, and the volume records its recent runs. Each node durably
+  stores the latest run it has seen of each member. A later process on the same volume lists that run. A
+  process on an older copy does not, however often it was restarted.
+- The leader notices that the node has fewer entries than it acknowledged in the current term.
 
-It is refused, is told why by a member of its own cluster, and stops for good: a mark keeps the directory
-from being started again, until an operator empties it, or ``--heal-corruption`` sets it aside (decision
-0008). What is not noticed: a copy that was taken in the same life of the process, while nobody who leads
-now was told by that process of anything newer.
+A member of its cluster rejects the node with that reason, and the node stops. A marker file prevents
+further starts until an operator empties the directory or ``--heal-corruption`` quarantines it (decision
+0008).
+
+One case goes undetected: a copy taken during the node's latest run, if the node has acknowledged no
+newer entries to the current leader.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.node import Node
 
 KNOWN_MAX: Final = 1024
-"""Nodes remembered, before those who are no members are forgotten."""
+"""When this many nodes are tracked, those that are not members are dropped."""
 ROLLED_BACK: Final = (
     "the other members have seen newer data of this node than its volume holds: an old copy of the volume "
     "was brought back, or two processes live on copies of it. Empty the directory to join as a new node, or "
@@ -34,10 +37,10 @@ ROLLED_BACK: Final = (
 
 
 class RollbackDetector:
-    """One node's knowledge of the processes of the others, and of itself."""
+    """Tracks the latest run of each peer, and stops this node if its own volume is an old copy."""
 
     def __init__(self, node: Node) -> None:
-        """Start from what was stored."""
+        """Load the peers' runs from the identity record."""
         self._node = node
         self._known: dict[NodeId, PeerBoot] = {
             peer.node_id: peer for peer in node.identity.record.peers
@@ -46,7 +49,7 @@ class RollbackDetector:
         self._fencing = False
 
     def is_rolled_back(self, hello: Hello) -> bool:
-        """Whether somebody who introduces itself lives on an old copy of its volume."""
+        """Whether the sender of ``hello`` runs on an old copy of its volume."""
         node = self._node
         if not node.cluster_id or hello.cluster_id != node.cluster_id:
             return False
@@ -58,7 +61,7 @@ class RollbackDetector:
             return True
         if not since or not hello.runs or not node.is_leader:
             return False
-        # A new process: it has to hold whatever its node has acknowledged in this very term.
+        # A restarted node must still have every entry that it acknowledged in this term.
         acknowledged = node.raft.match_index(hello.node_id)
         return bool(acknowledged) and (hello.term, hello.last_index) < (
             node.raft.term,
@@ -66,7 +69,7 @@ class RollbackDetector:
         )
 
     def on_hello(self, hello: Hello) -> None:
-        """A node was admitted: remember its process, if it is a member's."""
+        """Record the run of an accepted peer. It is persisted if the peer is a member."""
         node = self._node
         if hello.cluster_id != node.cluster_id or not hello.cluster_id or not hello.runs:
             return
@@ -79,11 +82,11 @@ class RollbackDetector:
         self._save()
 
     def members_changed(self) -> None:
-        """Who has become a member is worth keeping now."""
+        """Persist the runs of the current members after a membership change."""
         self._save()
 
     def _prune(self) -> None:
-        """Forget who is no member."""
+        """Drop the runs of nodes that are not members."""
         member = self._node.raft.membership.member
         self._known = {node: peer for node, peer in self._known.items() if member(node) is not None}
 
@@ -91,7 +94,7 @@ class RollbackDetector:
         if self._saving:
             return
         node = self._node
-        peers = self._worth_keeping()
+        peers = self._member_boots()
         if peers == node.identity.record.peers:
             return
         self._saving = True
@@ -103,13 +106,13 @@ class RollbackDetector:
 
         node.identity.remember(peers, node.if_durable(saved))
 
-    def _worth_keeping(self) -> tuple[PeerBoot, ...]:
-        """Members' processes."""
+    def _member_boots(self) -> tuple[PeerBoot, ...]:
+        """Return the runs of the current members, sorted."""
         member = self._node.raft.membership.member
         return tuple(sorted(p for p in self._known.values() if member(p.node_id) is not None))
 
     def on_refused_as_stale(self) -> None:
-        """A member of our cluster refused us: our volume is an old copy."""
+        """Mark the data directory and stop, because a member reported that this volume is an old copy."""
         node = self._node
         if self._fencing or node.stopped:
             return

@@ -1,10 +1,10 @@
-"""Membership that follows the StatefulSet: who is one too many, and the leader's part in it (RC-48).
+"""Removes members after their StatefulSet was scaled down (RC-48).
 
-Most members that are scaled away ask to be removed while they stop (``departure``). The leader looks after
-those that died before they could: a member is removed when it was silent for a grace *and* the
-StatefulSet, asked again at this very moment, wants no pod of its ordinal. One at a time, under the core's
-guards, so never below a majority of live voters. An API server that fails, a StatefulSet that is gone or
-has 0 replicas: nobody is removed.
+Most such members request their own removal during shutdown (``departure``). The leader handles those
+that died first. It removes a member that has been unreachable for a grace period *and* whose ordinal is
+outside the StatefulSet according to a fresh query. Removals happen one at a time under the Raft core's
+safety checks, so a majority of live voters always remains. No member is removed if the API server
+fails, or if the StatefulSet is missing or has 0 replicas.
 """
 
 from __future__ import annotations
@@ -20,29 +20,31 @@ from kvnode.replica.node import Node
 
 
 class Scaling:
-    """Runs on every node; removes others only while it leads."""
+    """Tracks the StatefulSet's size. It runs on every node, but only the leader removes members."""
 
     def __init__(self, node: Node, manager: MembershipManager, source: ScaleSource | None) -> None:
-        """Ask nobody yet. Without a source this node's StatefulSet is not known, and nothing is done here."""
+        """Store the dependencies. ``source`` is None if the StatefulSet is unknown, which disables
+        scaling.
+        """
         self._node = node
         self._manager = manager
         self._source = source
         self._asked_at = -math.inf
         self._asking = False
         self.problem = ""
-        """Why the size is not known: a sentence for an operator; empty when it is."""
+        """Why the size is unknown, as a message for operators; empty if it is known."""
 
     @property
     def is_on(self) -> bool:
-        """Whether there is anybody to ask."""
+        """Whether this node can query its StatefulSet."""
         return self._source is not None
 
     def ask(self, done: Done[Scale]) -> None:
-        """Ask anew how large the StatefulSet is to be. Only where ``is_on``."""
-        assert self._source is not None, "nobody to ask"
-        self._source(lambda scale, error: self._answered(scale, error, done))
+        """Fetch the StatefulSet's desired size. Requires ``is_on``."""
+        assert self._source is not None, "scaling is disabled"
+        self._source(lambda scale, error: self._on_scale(scale, error, done))
 
-    def _answered(self, scale: Scale | None, error: KvnodeError | None, done: Done[Scale]) -> None:
+    def _on_scale(self, scale: Scale | None, error: KvnodeError | None, done: Done[Scale]) -> None:
         problem = str(error) if error is not None else ""
         if problem != self.problem:
             self.problem = problem
@@ -57,7 +59,9 @@ class Scaling:
     # -- the leader ---------------------------------------------------------------------------------
 
     def run(self, now: float) -> None:
-        """One round, about once a second: look after members that died after they were scaled away."""
+        """Fetch the size if it is due, and remove dead members that were scaled away. Runs about once a
+        second.
+        """
         if self._source is None or self._asking:
             return
         settings = self._node.settings
@@ -68,7 +72,7 @@ class Scaling:
             self.ask(self._remove_surplus)
 
     def _silent(self) -> list[Member]:
-        """Leader: members that were not heard for the grace; else nobody."""
+        """Return the members that have been unreachable for the grace period; empty on a non-leader."""
         node = self._node
         settings, raft = node.settings, node.raft
         if not node.is_leader or not raft.has_term_commit:
@@ -78,7 +82,7 @@ class Scaling:
         return [m for m in members if raft.ticks_since_heard(m.node_id) >= ticks]
 
     def _remove_surplus(self, scale: Scale | None, _error: KvnodeError | None) -> None:
-        """The size is known, as of now: remove the highest of those that are one too many."""
+        """Remove one unreachable member that is outside the freshly fetched ``scale``."""
         self._asking = False
         if scale is None:
             return
@@ -86,11 +90,12 @@ class Scaling:
         if not surplus:
             return
         voters = self._node.raft.membership.voters
-        # Learners first: they cost no majority. Then as a StatefulSet does, from the top.
+        # Learners go first, because they do not affect quorum. Then highest ordinal first, like a
+        # StatefulSet.
         first = min(surplus, key=lambda m: (m.node_id in voters, -(scale.ordinal(m.name) or 0)))
         about = {"name": first.name, "replicas": scale.replicas}
         self._manager.remove_lost("scaled_away_member_removed", first.node_id, about, self._removed)
 
     def _removed(self, _value: Any, error: KvnodeError | None) -> None:
         if error is None:
-            self._asked_at = -math.inf  # perhaps there is another one
+            self._asked_at = -math.inf  # check for another one in the next run

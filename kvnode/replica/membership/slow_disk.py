@@ -1,10 +1,10 @@
-"""Detects a leader whose own disk delays writes that the other voters have long committed (RC-69).
+"""Detects a leader whose own disk delays writes that the other voters committed much earlier (RC-69).
 
-A leader applies an entry only after its own sync (RC-10), so its disk limits every write even when a quorum
-of followers is faster. The detector follows one entry at a time and compares two durations: until the
-followers have committed the entry without the leader, and until the leader has synced it. The first includes
-the network, so a transfer is suggested only where it pays. No message is needed, and because time is counted
-in ticks, a paused process does not look like a slow disk.
+A leader applies an entry only after its own sync (RC-10), so its disk limits every write even when a
+quorum of followers is faster. The detector times one entry at a time and compares two durations: until
+the followers have committed the entry without the leader, and until the leader has synced it. The first
+includes network latency, so a transfer is suggested only if it would help. No messages are needed, and
+because time is counted in ticks, a paused process does not look like a slow disk.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ SLOW_SYNC_S: Final = 0.2
 SLOW_FACTOR: Final = 3
 """A slow sync takes at least this many times as long as the commit by the followers."""
 SLOW_SYNCS: Final = 5
-"""Consecutive slow syncs that make a slow disk. One stall, however long, counts as one or two."""
+"""A disk is slow after this many consecutive slow syncs. One stall, however long, counts as one or two."""
 SLOW_PERIOD_S: Final = 3.0
-"""Those syncs must also add up to this duration."""
+"""The consecutive slow syncs must also add up to this duration."""
 
 
 class SlowDiskDetector:
@@ -63,7 +63,7 @@ class SlowDiskDetector:
             if self._ticks:
                 self._finish_sample()
             elif log.stable_index > self._index:
-                self._slow_syncs = 0  # a whole sync fitted between two ticks
+                self._slow_syncs = 0  # a whole sync completed between two ticks
             self._index, self._ticks, self._commit_ticks = log.last_index, 0, 0
         if log.stable_index < self._index:
             self._ticks += 1

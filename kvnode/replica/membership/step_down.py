@@ -1,7 +1,9 @@
-"""Transfers leadership away from a leader whose volume is nearly full (RC-70) or whose disk is slow (RC-69).
+"""Transfers leadership away from a leader whose volume is nearly full (RC-70) or whose disk is slow
+(RC-69).
 
-Each voter knows only its own volume, so the leader asks the candidates for free space first. If none has
-any, it remains the leader, and rejects writes that add data while its own volume is nearly full.
+Each voter knows only its own volume, so the leader first asks the candidates whether they have free
+space. If none does, it remains the leader, and rejects writes that add data while its own volume is
+nearly full.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ class Handover:
         return raft.membership.voters & self.slow_disk.faster_voters
 
     def run(self, now: float) -> None:
-        """Ask the candidates for free space, if there are any and a round is due."""
+        """Ask the candidates whether they have free space, if there are any and a round is due."""
         candidates = self._candidates()
         if not candidates:
             self._ask_at = None
@@ -62,10 +64,10 @@ class Handover:
             for voter in sorted(candidates & self._node.raft.reachable()):
                 hello = self._book.hello_of(voter)
                 if hello is not None and hello.level >= LEVELS["has_room"]:
-                    answered = partial(self._answered, voter)
-                    self._node.transport.request(voter, "has_room", None, ASK_S, answered)
+                    on_response = partial(self._on_response, voter)
+                    self._node.transport.request(voter, "has_room", None, ASK_S, on_response)
 
-    def _answered(self, voter: NodeId, has_room: Any, _error: KvnodeError | None) -> None:
+    def _on_response(self, voter: NodeId, has_room: Any, _error: KvnodeError | None) -> None:
         """Transfer leadership to the first candidate that has free space and all committed entries."""
         node, raft = self._node, self._node.raft
         if (
@@ -84,5 +86,5 @@ class Handover:
         self._leadership.transfer_here(voter, lambda _leader, _error: None)
 
     def serve_has_room(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """Tell the leader whether this node would accept writes that add data."""
+        """Handle ``has_room``: report whether this node would accept writes that add data."""
         done(not self._node.write_refusal, None)

@@ -1,12 +1,13 @@
-"""The cluster's feature level: when it rises, and what has to wait until then (``kvnode.feature_levels``).
+"""Raises the cluster's feature level, and blocks newer features until then (``kvnode.feature_levels``).
 
-Every node knows what each member understands by its introduction. The leader raises the level through the
-log once all members, learners and read replicas included, have understood a higher one for
-``finalize_after_s``, counted in its own ticks; who is not heard of counts as the oldest version there is.
-Until then every node may go back to the version before. Afterwards an older one is refused, by its peers and
-by the mark that each node makes in its data directory.
+Each member reports the level that it supports in its ``Hello``. The leader raises the cluster's level
+through the log once all members, including learners and read replicas, have supported a higher level
+for ``finalize_after_s``, counted in its own ticks. An unreachable member counts as the oldest version.
+Until then, any node can be rolled back to the previous version. Afterwards an older version is rejected
+by its peers and by a marker in its data directory.
 
-A new cluster has no version to go back to, so it begins with what its founders understand (``formation``).
+A new cluster has no version to roll back to, so it starts at the highest level that all its initial
+members support (``formation``).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from kvnode.store.results import Result
 
 
 class Upgrade:
-    """Runs on every node; raises the level only while it leads."""
+    """Tracks the feature level. It runs on every node, but only the leader raises the level."""
 
     def __init__(
         self,
@@ -38,31 +39,31 @@ class Upgrade:
         leadership: Leadership,
         write: Callable[[Command, Done[Result]], None],
     ) -> None:
-        """Nobody has been seen. ``write`` replicates a command, from any node."""
+        """Store the dependencies. ``write`` replicates a command from any node."""
         self._node = node
         self._book = book
         self._leadership = leadership
         self._write = write
         self._common = 0
-        """What all members understand."""
+        """The highest level that all members support."""
         self._since = 0
-        """Since which of the leader's ticks."""
+        """The tick at which ``_common`` last changed."""
         self._proposed = False
         self._raising = (0, 0)
-        """The level that this leader let into the log last, and at which of its ticks."""
+        """The level that this leader most recently allowed into the log, and the tick when it did."""
         self._marked = node.identity.record.level
-        """The level that the data directory has, or is about to have."""
+        """The level that is recorded, or being recorded, in the data directory."""
 
-    # -- several times a second -----------------------------------------------------------------------
+    # -- periodic work --------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """One round: follow the cluster's level, and raise it if this node leads and it is time."""
+        """Record the cluster's level, and on the leader raise it when due. Runs several times a second."""
         node = self._node
         self._follow(node.store.level())
         raft = node.raft
         common = 0
         if raft.role is Role.LEADER and raft.has_term_commit:
-            common = min(self._understood(member) for member in raft.membership.members)
+            common = min(self._supported_level(member) for member in raft.membership.members)
         if common != self._common:
             self._common, self._since = common, raft.ticks
         if common > node.store.level() and self._remaining_s() == 0 and not self._proposed:
@@ -76,32 +77,34 @@ class Upgrade:
             self._node.trace("feature_level_raised", {"feature_level": result.value})
 
     def _follow(self, level: int) -> None:
-        """Say in the data directory and to the peers what the cluster's level is."""
+        """Record the cluster's level in the data directory and announce it to peers."""
         self._mark(level)
         transport = self._node.transport
         if self._marked != transport.hello.cluster_level:
             transport.hello = transport.hello._replace(cluster_level=self._marked)
 
     def on_hello(self, hello: Hello) -> None:
-        """A peer introduced itself: what a member sends from now on may be of the level that it says."""
+        """Record the cluster level that a member announces, because its messages may now require that
+        level.
+        """
         node = self._node
         is_ours = bool(hello.cluster_id) and hello.cluster_id == node.cluster_id
         if is_ours and node.raft.membership.member(hello.node_id) is not None:
             self._mark(min(hello.cluster_level, node.transport.hello.level))
 
     def _mark(self, level: int) -> None:
-        """Keep older versions from the data directory.
+        """Record ``level`` in the data directory, so that older versions refuse to open it.
 
-        The worker does this before it loads a snapshot from such a peer, and before it flushes for a
-        compaction that drops the entry which raised the level: so an older version always finds the mark or
-        that entry, and stops.
+        The worker thread writes the marker before it loads a snapshot from a peer at that level, and
+        before it flushes for a compaction that drops the ``RaiseLevel`` entry. An older version
+        therefore always finds either the marker or the entry, and stops.
         """
         if level > self._marked:
             self._marked = level
             self._node.identity.raise_level(level, self._node.journal_done)
 
     def _remaining_s(self) -> int:
-        """Seconds until the level is raised; -1: only an operator raises it."""
+        """Return the seconds until the level is raised, or -1 if only an operator can raise it."""
         settings = self._node.settings
         if not settings.finalize_after_s:
             return -1
@@ -109,21 +112,21 @@ class Upgrade:
         return max(0, round(settings.finalize_after_s - waited_s))
 
     def level_needed(self) -> int:
-        """What a node has to understand that wants to be let in."""
+        """Return the feature level that a joining node must support, including a raise in progress."""
         node = self._node
         level, since = self._raising
         waits_s = (node.raft.ticks - since) * node.settings.tick_s
         return max(node.store.level(), level if waits_s < node.settings.request_timeout_s else 0)
 
-    # -- who understands what -------------------------------------------------------------------------
+    # -- levels of the members ------------------------------------------------------------------------
 
-    def _understood(self, member: Member) -> int:
-        """The highest level that a member certainly understands; 0 when it is not there."""
-        hello = self._present(member.node_id)
+    def _supported_level(self, member: Member) -> int:
+        """Return the highest level that a member is known to support, or 0 if it is unreachable."""
+        hello = self._live_hello(member.node_id)
         return 0 if hello is None else hello.level
 
-    def _present(self, node_id: NodeId) -> Hello | None:
-        """How a member introduces itself now; None: it is not there, and may come back as another version."""
+    def _live_hello(self, node_id: NodeId) -> Hello | None:
+        """Return a member's ``Hello``, or None if it is unreachable and could return as another version."""
         node = self._node
         if node_id == node.raft.id:
             return node.transport.hello
@@ -134,24 +137,25 @@ class Upgrade:
         return self._book.hello_of(node_id) if reachable else None
 
     def _too_old(self, level: int) -> str:
-        """Name the members that do not understand a level; empty: all do."""
+        """Describe the members that do not support ``level``; empty if all do."""
         found = []
         for member in sorted(self._node.raft.membership.members, key=lambda one: one.name):
-            hello = self._present(member.node_id)
+            hello = self._live_hello(member.node_id)
             if hello is None:
-                found.append(f"{member.name} is not heard of")
+                found.append(f"{member.name} is unreachable")
             elif hello.level < level:
                 found.append(f"{member.name} runs kvnode {version_of(hello.version)}")
         return ", ".join(found)
 
-    # -- what has to wait -----------------------------------------------------------------------------
+    # -- feature gates --------------------------------------------------------------------------------
 
     def refusal(self, command: Command, reader: NodeId | None = None) -> LevelTooLow | None:
-        """Say why a command may not be appended yet; None: it may.
+        """Return the error that explains why a command cannot be appended yet, or None if it can.
 
         Args:
-            command: Of a kind that ``codec.MAY_BE_NEW`` names.
-            reader: The leader that it is about to be sent to, which judges it again; None: this node leads.
+            command: A command of a type listed in ``codec.MAY_BE_NEW``.
+            reader: The leader that the command will be forwarded to, which checks it again. None if
+                this node is the leader.
         """
         if type(command) is RaiseLevel:
             needed, refused = command.level, bool(self._too_old(command.level))
@@ -159,7 +163,7 @@ class Upgrade:
                 refused = self._level_of(reader) < level_of(command)
         else:
             known = self._node.store.level() if reader is None else self._level_of(reader)
-            needed = level_of(command) if known < LEVEL else 0  # it looks at each operation
+            needed = level_of(command) if known < LEVEL else 0  # slow: inspects each operation
             refused = needed > known
         if not refused:
             if type(command) is RaiseLevel and reader is None:
@@ -168,32 +172,32 @@ class Upgrade:
         missing = self._too_old(needed)
         if not missing:
             return LevelTooLow(
-                "this can be used once the upgrade is finished: until then every member may go back to the "
-                "version before (kvnode operator upgrade status)"
+                "this can be used once the upgrade is finished; until then every member can be "
+                "rolled back to the previous version (kvnode operator upgrade status)"
             )
         return LevelTooLow(f"this needs kvnode {release_of(needed)} on all members: {missing}")
 
     def _level_of(self, node_id: NodeId) -> int:
-        """What a node understood when it last introduced itself, there or not."""
+        """Return the level in a node's latest ``Hello``, even if the node is unreachable now."""
         hello = self._book.hello_of(node_id)
         return 0 if hello is None else hello.level
 
-    # -- asked by others ------------------------------------------------------------------------------
+    # -- requests -------------------------------------------------------------------------------------
 
     def finalize(self, done: Done[int]) -> None:
-        """Raise the level now; answers with the one in force.
+        """Raise the level now, and call ``done`` with the level in effect.
 
-        Errors: as ``ReplicaFacade.write``; ``LevelTooLow`` while a member is too old.
+        Errors are those of ``ReplicaFacade.write``, plus ``LevelTooLow`` while a member is too old.
         """
         node = self._node
         level = node.store.level()
-        understood = [self._understood(member) for member in node.raft.membership.members]
-        if not understood:
+        supported = [self._supported_level(member) for member in node.raft.membership.members]
+        if not supported:
             node.scheduler.call_soon(done, None, NoLeader("No cluster leader"))
             return
-        wanted = min(understood)
+        wanted = min(supported)
         if wanted <= level:
-            wanted = max(understood)  # who is too old for it is named by the leader
+            wanted = max(supported)  # so that the leader's error names the outdated members
 
         def raised(result: Result | None, error: KvnodeError | None) -> None:
             done(None if result is None else int(str(result.value)), error)
@@ -204,9 +208,9 @@ class Upgrade:
             node.scheduler.call_soon(done, level, None)
 
     def ask(self, done: Done[UpgradeStatus]) -> None:
-        """What the leader waits for; where there is none, or one of an older version, what this node sees.
+        """Get the upgrade status from the leader, or locally if there is no leader or it is too old.
 
-        Errors: as of any request to the leader.
+        Errors are those of any request to the leader.
         """
         node = self._node
         leader = node.raft.leader_id
@@ -214,26 +218,26 @@ class Upgrade:
             node.scheduler.call_soon(done, self.describe(), None)
             return
 
-        def answered(value: Any, error: KvnodeError | None) -> None:
+        def on_response(value: Any, error: KvnodeError | None) -> None:
             match value:
                 case (int(level), int(next_level), str(waiting_for), int(remaining_s)):
                     done(UpgradeStatus(level, next_level, waiting_for, remaining_s), None)
                 case _:
-                    broken = RemoteProtocolError("the leader's answer is no state of an upgrade")
+                    broken = RemoteProtocolError("malformed upgrade status from the leader")
                     done(None, error or broken)
 
-        self._leadership.ask("upgrade", None, answered)
+        self._leadership.ask("upgrade", None, on_response)
 
     def serve_upgrade(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """A member asks the leader; see ``ask``."""
+        """Handle a member's request for the upgrade status."""
         done(list(self.describe()), None)
 
     def describe(self) -> UpgradeStatus:
-        """What this node sees."""
+        """Return the upgrade status as this node sees it."""
         node = self._node
         level = node.store.level()
         members = node.raft.membership.members
-        next_level = max(level, *map(self._understood, members), 0)
+        next_level = max(level, *map(self._supported_level, members), 0)
         if next_level == level:
             return UpgradeStatus(level, level, "", -1)
         missing = self._too_old(next_level)
@@ -244,4 +248,4 @@ class Upgrade:
         remaining_s = self._remaining_s()
         if remaining_s < 0:
             return UpgradeStatus(level, next_level, "kvnode operator upgrade finalize", -1)
-        return UpgradeStatus(level, next_level, "the time in which to go back", remaining_s)
+        return UpgradeStatus(level, next_level, "the end of the rollback window", remaining_s)

@@ -89,7 +89,7 @@ def test_what_others_heard_counts_while_it_is_newer() -> None:
     assert book.candidates(NodeId("id1"), MEMBERSHIP, "own:1")[0] == "itself:1"
     for number in range(KNOWN_MAX + 10):
         book.learn_address(NodeId(f"x{number}"), 1, "x:1")
-    assert len(book._told) <= KNOWN_MAX
+    assert len(book._relayed) <= KNOWN_MAX
 
 
 def test_who_was_seen_lately_is_bounded_and_told_by_cluster() -> None:

@@ -26,7 +26,7 @@ def answer(name: str, *, empty: bool = True, expect: int = 3, node_id: str = "")
         ([answer("kv-1"), answer("aa")], "waiting for aa to bootstrap"),
         ([answer("kv-1", expect=5)], "kv-1 holds data or expects 5 nodes, not 3"),
         ([answer("kv-1", empty=False)], "kv-1 holds data or expects 3 nodes, not 3"),
-        ([answer("kv-1"), answer("kv-1", node_id="x")], "two nodes are called kv-1"),
+        ([answer("kv-1"), answer("kv-1", node_id="x")], "two nodes are named kv-1"),
     ],
 )
 def test_the_first_by_name_founds_with_all_that_are_expected(

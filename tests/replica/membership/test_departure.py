@@ -106,7 +106,7 @@ def test_who_is_wanted_again_gives_up_its_removal() -> None:
     ended = stop(cluster.machines[2])
     cluster.run(5.0)
     assert ended == []
-    assert "waits to be removed" in cluster.machines[2].replica.status().reason
+    assert "is waiting to be removed" in cluster.machines[2].replica.status().reason
     statefulset.replicas = 3
     cluster.until(lambda: ended, 5.0)
     assert len(voters(cluster.machines[0])) == 3
@@ -119,7 +119,7 @@ def test_who_waits_for_its_removal_takes_requests() -> None:
     cluster.machines[1].kill()
     stop(cluster.machines[2])
     cluster.run(5.0)
-    assert "waits to be removed" in cluster.machines[2].replica.status().reason
+    assert "is waiting to be removed" in cluster.machines[2].replica.status().reason
     answers = [cluster.machines[2].write(b"k%d" % number) for number in range(20)]
     cluster.until(lambda: all(answer.calls for answer in answers))
     assert all(answer.error is None for answer in answers)

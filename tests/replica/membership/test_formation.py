@@ -114,7 +114,7 @@ def test_two_nodes_of_one_name_wait_and_say_so() -> None:
         machine.start()
     cluster.run(20.0)
     assert not any(machine.record.cluster_id for machine in cluster.machines)
-    assert "two nodes are called n1" in cluster.machines[0].replica.status().reason
+    assert "two nodes are named n1" in cluster.machines[0].replica.status().reason
 
 
 def test_a_node_that_is_not_told_to_bootstrap_never_does() -> None:
@@ -123,7 +123,7 @@ def test_a_node_that_is_not_told_to_bootstrap_never_does() -> None:
     alone.start()
     cluster.run(20.0)
     assert not alone.record.cluster_id
-    assert "not told to bootstrap" in alone.replica.status().reason
+    assert "not configured to bootstrap" in alone.replica.status().reason
 
 
 def test_discovery_that_fails_or_knows_nobody_is_asked_again() -> None:
@@ -355,7 +355,7 @@ def test_a_pledge_is_kept_as_long_as_its_bootstrapper_is_silent() -> None:
     n1.seeds = n2.seeds = None
     cluster.run(30.0)
     assert n1.record.pledge
-    assert "promised to a cluster that n0 is forming" in n1.replica.status().reason
+    assert "pledged to a cluster that n0 is bootstrapping" in n1.replica.status().reason
 
 
 @pytest.mark.parametrize(

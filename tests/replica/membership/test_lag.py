@@ -67,7 +67,7 @@ def test_a_follower_that_entries_do_not_reach_says_so_and_so_does_the_leader() -
         cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
     cluster.run((LOOKS + 2) * LOOK_S)
     status = follower.replica.status()
-    assert status.behind.startswith("10 entries behind the leader, and no nearer for ")
+    assert status.behind.startswith("10 entries behind the leader, and not catching up for ")
     (told,) = leader.events("member_stuck")
     assert (told["member"], told["behind"]) == (follower.name, 10)
     stuck = {m.name: m.stuck_s for m in leader.replica.status().members}

@@ -174,7 +174,7 @@ def test_a_guards_refusal_is_said_once_and_is_no_promotion() -> None:
     for machine in cluster.machines[3:5]:
         machine.kill()
     replica = leader.replica
-    refuse = MembershipRefused("the reachable voters would be no majority afterwards")
+    refuse = MembershipRefused("the reachable voters would not be a majority after the change")
 
     def propose(_membership: object) -> None:
         raise refuse
@@ -272,7 +272,7 @@ def test_a_name_that_was_removed_to_be_stopped_stays_out_for_a_while() -> None:
     removed.start()
     cluster.run(20.0)
     assert ids(leader) == (["n0", "n1"], [])
-    assert "is let in again in" in removed.replica.status().reason
+    assert "can rejoin in" in removed.replica.status().reason
     # Also the next leader keeps it out, as one of those removed may have been the leader.
     leader.replica.transfer_leadership(None, Answers())
     cluster.until(lambda: cluster.machines[1].replica.raft.has_term_commit)

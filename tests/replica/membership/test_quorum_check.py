@@ -67,7 +67,7 @@ def test_it_stays_until_the_third_is_back(leader: int) -> None:
     assert cluster.leader() is staying
     status = going.replica.status()
     assert status.state == "stopping"
-    assert "first waits for n1 to be up" in status.reason
+    assert "is waiting for n1 to be up" in status.reason
     assert [event["lacks"] for event in going.events("majority_awaited")] == ["n1"]
     dead.start()
     cluster.until(lambda: ended, 10.0)

@@ -116,7 +116,7 @@ def test_who_is_not_heard_of_may_come_back_as_an_older_version() -> None:
     found.isolate(found.machines[2])
     found.run(3 * AFTER_S)
     assert cluster_levels(found) == [0, 0, 0]
-    assert waits_for(found, found.machines[1]).waiting_for == "n2 is not heard of"
+    assert waits_for(found, found.machines[1]).waiting_for == "n2 is unreachable"
     found.network.heal()
     found.run(AFTER_S + 5)
     assert cluster_levels(found) == [1, 1, 1]
