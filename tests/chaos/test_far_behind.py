@@ -131,7 +131,7 @@ async def test_a_follower_that_gets_no_nearer_is_not_ready_and_named(tmp_path: P
         async def says_so() -> bool:
             async with made.session.get(f"{picky.url}/health/ready") as answer:
                 body = await answer.text()
-                return answer.status == 503 and "behind the leader, and no nearer for" in body
+                return answer.status == 503 and "behind the leader, and not catching up for" in body
 
         async def is_named() -> bool:
             return [event["member"] for event in leader.events("member_stuck")] == [picky.name]

@@ -38,7 +38,7 @@ async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None
             async with made.session.get(f"{going.url}/health/ready") as answer:
                 said = await answer.text()
                 assert answer.status == 503
-                assert f"first waits for {dead.name}" in said
+                assert f"is waiting for {dead.name}" in said
             assert await made.put(going, "still", "served")
             dead.start()
             assert await code_of(going, 20.0) == 0

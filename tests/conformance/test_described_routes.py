@@ -54,7 +54,7 @@ CONSULS = re.compile(
             r"Session TTL '.*' invalid: .*",
             r"failed session lookup: index error: UUID must be 36 characters",
             r"failed to (decompress snapshot|read snapshot file): .*",
-            r"there is no other voter to hand leadership to",
+            r"there is no other voter to transfer leadership to",
             r'(id|address) ".*" was not found in the Raft configuration',
             r"agent: No node found with name '.*'",
             r"1 error occurred:\n\t\* Failed to join .*",

@@ -180,7 +180,7 @@ async def test_members_are_removed_ahead_of_time_by_hand(tmp_path: Path) -> None
             await eventually(lambda node=node: not node.is_running, "it ends")  # type: ignore[misc]
             node.start()
         for ordinal in (1, 2):
-            await made.until_says(made[ordinal], "let in again in")
+            await made.until_says(made[ordinal], "can rejoin in")
         assert await made.members() == {f"{NAME}-0": True}
         assert await made.scale(1) == [0, 0]
         await made.cluster.write(made[0], "a", "1")

@@ -193,7 +193,7 @@ def test_membership_too_large_for_other_nodes_is_rejected() -> None:
     new = leader.raw.membership
     for number in range(1100):
         new = new.with_learner(Member(NodeId(f"x{number}"), "n" * 512, "a" * 512))
-    with pytest.raises(MembershipRefused, match="larger than other nodes take"):
+    with pytest.raises(MembershipRefused, match="would exceed the size limit"):
         leader.raw.propose_membership(new)
 
 

@@ -233,7 +233,7 @@ def _counts_polls(core: Core, message: PreVoteReply) -> None:
     """A late answer to the poll counts as a vote (RC-16)."""
     if core.role is Role.CANDIDATE and message.granted and message.term == core.term:
         core.votes.setdefault(message.sender, True)
-        election._count(core)
+        election._tally(core)
         return
     _real_pre_vote_reply(core, message)
 
@@ -255,9 +255,9 @@ def _keeps_memberships(log: RaftLog, start: Index) -> None:
 
 def _believes_old_writes(log: RaftLog, start: Index) -> None:
     """The completion of a write that was cut off meanwhile still counts (RC-5)."""
-    tickets = list(log._tickets)
+    tickets = list(log._pending_writes)
     _real_truncate(log, start)
-    log._tickets = tickets
+    log._pending_writes = tickets
 
 
 _real_take_committed = RaftLog.take_committed
@@ -638,14 +638,14 @@ MUTANTS: tuple[Mutant, ...] = (
         "RC-37",
         "core",
         300,
-        replacing(replication, "_ask_about_base", _offers_at_once),
+        replacing(replication, "_probe_at_base", _offers_at_once),
     ),
     Mutant(
         "overlapping changes of membership",
         "RC-43",
         "core",
         300,
-        replacing(confchange, "_guard", _changes_at_once),
+        replacing(confchange, "_check_change", _changes_at_once),
     ),
     Mutant(
         "a failed sync counts as done",

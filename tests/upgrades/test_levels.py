@@ -57,7 +57,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
 
             async def is_seen(node: Node = node) -> bool:
                 found = await upgrade(made, node)
-                return "not heard of" not in found["waiting_for"]
+                return "is unreachable" not in found["waiting_for"]
 
             await made.until(is_seen, "everybody has introduced itself")
             found = await upgrade(made, node)
@@ -98,7 +98,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
 
         async def is_told() -> bool:
             _, text = await ask(made, first, "GET", "/health/ready")
-            return f"does not let this node in yet: {too_old}" in text
+            return f"rejected the join request: {too_old}" in text
 
         async def is_told_or_starting() -> bool:
             try:

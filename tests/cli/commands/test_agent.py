@@ -285,5 +285,5 @@ def test_certificate_without_server_usage_exits_with_2(start: Start, tmp_path: P
         f"--tls-ca-file={files.ca}",
     )  # fmt: skip
     assert node.process.wait(20) == 2
-    assert "for servers and for clients" in node.event("settings_refused")["error"]
+    assert "for both server and client authentication" in node.event("settings_refused")["error"]
     assert not data.exists()

@@ -41,7 +41,7 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
         ("kvnode-0", "0.2.0", 1),
         ("kvnode-1", "0.1.0", 0),
     ]
-    node.replica.upgrade = UpgradeStatus(0, 1, "the time in which to go back", 90)
+    node.replica.upgrade = UpgradeStatus(0, 1, "the end of the rollback window", 90)
     assert (await ask(node, "GET", "/upgrade"))[1]["remaining_s"] == 90
 
 

@@ -210,7 +210,7 @@ async def test_certificate_of_another_ca_is_rejected(files, tmp_path):
     async with Secure(files, tls_verify_clients=True) as secure:
         with pytest.raises((aiohttp.ClientError, OSError)):
             await ask(secure, "GET", "/health/live", mallory)
-        assert "certificate was refused" in secure.refused[0].reason
+        assert "certificate was rejected" in secure.refused[0].reason
 
 
 async def test_renewed_certificate_is_used_immediately(files):
