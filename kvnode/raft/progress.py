@@ -92,7 +92,7 @@ class Progress:
         """Whether the follower is a read replica that is due for a message in this tick."""
         return self.pace > 0 and (tick - self.phase) % self.pace == 0
 
-    def rest(self, tick: int) -> None:
+    def delay_entries(self, tick: int) -> None:
         """Delay further entries to a read replica until its next scheduled tick."""
         if self.pace:
             self.next_tick = tick + self.pace - (tick - self.phase) % self.pace
@@ -128,7 +128,7 @@ class Progress:
                 self.next_index = Index(last_index + 1)
                 self.inflight.append((last_index, size))
                 self.inflight_bytes += size
-                self.rest(tick)
+                self.delay_entries(tick)
         else:
             self.await_answer(tick)
 

@@ -10,7 +10,7 @@ from functools import partial
 
 from kvnode.net.addresses import listen_hosts
 
-ACCEPTS_PER_TURN = 64
+ACCEPTS_PER_ITERATION = 64
 """Limit on additional accepts per event-loop iteration. Each takes about 50 µs."""
 
 
@@ -69,7 +69,7 @@ class PlainListener:
         self._is_due = False
         for listening in self._sockets:
             with suppress(OSError):  # backlog is empty; the loop's server handles other errors
-                for _ in range(min(ACCEPTS_PER_TURN, self._waiting_max - len(self._waiting))):
+                for _ in range(min(ACCEPTS_PER_ITERATION, self._waiting_max - len(self._waiting))):
                     task = asyncio.create_task(self._connect(listening.accept()[0]))
                     self._waiting.add(task)
                     task.add_done_callback(self._waiting.discard)

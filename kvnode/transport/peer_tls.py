@@ -60,7 +60,7 @@ class PeerTls:
         assert context is not None, "the contexts were not built for peers"
         return context
 
-    def judge(
+    def check_certificate(
         self, certificate: Mapping[str, Any] | None, theirs: Hello
     ) -> tuple[Refusal, str] | None:
         """Check that a dialer's certificate is valid for that node. Return None or the reason to reject

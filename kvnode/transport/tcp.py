@@ -388,7 +388,7 @@ class TcpTransport:
             rolled_back=self.is_rolled_back(theirs),
         )
         if self.tls is not None and not connection.dialed:  # a dialer has checked the name already
-            refusal = self.tls.judge(connection.certificate, theirs) or refusal
+            refusal = self.tls.check_certificate(connection.certificate, theirs) or refusal
         if refusal is None:
             if connection.peer is None:
                 refusal = self._boots.enter(theirs)

@@ -1,8 +1,8 @@
-"""A few cores, a disk for each that is plain lists, and a network that is one list.
+"""A test cluster of Raft cores with in-memory disks and a list as the network.
 
-Everything happens when a test says so: disks sync at once or on demand, messages wait on the network
-until they are delivered, dropped, doubled or reordered. Shared by the unit tests, the golden scripts
-and the fuzz.
+The test controls every step. Disks sync immediately or on demand, and messages stay on the network
+until the test delivers, drops, duplicates or reorders them. The unit tests, the golden scripts and the
+fuzzer all use it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from kvnode.raft.types import (
 
 
 class FixedDraw:
-    """Draws the smallest time-out plus an offset, so that a test knows who campaigns first."""
+    """Returns the minimum timeout plus a fixed offset, so that a test knows which node campaigns first."""
 
     def __init__(self, offset: int = 0) -> None:
         self.offset = offset
@@ -42,7 +42,7 @@ class FixedDraw:
 
 
 def nid(number: int | str) -> NodeId:
-    """``n1`` of 1 or "1"; names pass through."""
+    """Return the node id ``n1`` for 1, "1" or "n1"."""
     text = str(number)
     return NodeId(text if text.startswith("n") else f"n{text}")
 
@@ -64,7 +64,7 @@ def command(index: int, term: int, data: bytes | str = b"") -> Entry:
 
 
 def log_of(*terms: int) -> list[Entry]:
-    """A log from index 1 with an entry of each term."""
+    """Return a log that starts at index 1 and has one entry per given term."""
     return [command(index, term) for index, term in enumerate(terms, 1)]
 
 
@@ -72,17 +72,17 @@ def lid(index: int, term: int) -> LogId:
     return LogId(Index(index), Term(term))
 
 
-NEVER = HardState(Term(0), None)
-STRANGER = Membership()
+INITIAL_STATE = HardState(Term(0), None)
+NO_MEMBERS = Membership()
 
 
 @dataclass
 class Disk:
-    """What survives a crash."""
+    """The state that survives a crash."""
 
-    hard_state: HardState = NEVER
+    hard_state: HardState = INITIAL_STATE
     base: LogId = ZERO
-    membership: Membership = STRANGER
+    membership: Membership = NO_MEMBERS
     entries: list[Entry] = field(default_factory=list)
 
     @property
@@ -90,12 +90,12 @@ class Disk:
         return self.base.index + len(self.entries)
 
     def write(self, ready: Ready) -> None:
-        """What the journal does with one Ready."""
+        """Persist one Ready, as the journal does."""
         if ready.snapshot is not None:
             self.base, self.membership = ready.snapshot.last, ready.snapshot.membership
             self.entries = []
         if ready.hard_state is not None:
-            assert ready.hard_state.term >= self.hard_state.term, "a durable term fell"
+            assert ready.hard_state.term >= self.hard_state.term, "the durable term decreased"
             if ready.hard_state.term == self.hard_state.term:
                 assert self.hard_state.vote in {None, ready.hard_state.vote}, "a second vote"
             self.hard_state = ready.hard_state
@@ -109,7 +109,7 @@ class Disk:
 
 
 class Node:
-    """One core with its disk and its store."""
+    """One Raft core with its disk and state machine."""
 
     def __init__(
         self,
@@ -125,17 +125,17 @@ class Node:
         self.draw = draw
         self.tracer = tracer
         self.syncs = True
-        """Whether the disk finishes at once; else ``sync`` does it."""
+        """Whether writes complete immediately. Otherwise the test calls ``sync_one``."""
         self.queue: deque[Ready] = deque()
         self.applied: dict[int, Entry] = {}
-        """The store: everything applied, by index."""
+        """The state machine: all applied entries, by index."""
         self.store_durable = disk.base.index
         self.reads: list[ReadState] = []
         self.failed_reads: list[object] = []
         self.snapshots: list[SnapshotMeta] = []
         self.up = True
         self.said: Callable[[Node, Message], None] = lambda _node, _message: None
-        """Hears each message at the very moment at which it may leave."""
+        """Called for each message at the moment when it may be sent."""
         self.handed: Callable[[Node, Ready], None] = lambda _node, _ready: None
         self.start(disk.base.index)
 
@@ -155,16 +155,16 @@ class Node:
 
     @property
     def core(self) -> Any:
-        """The insides, for a test that must set a scene."""
+        """The internal ``Core``, for tests that set up its state directly."""
         return self.raw._core
 
     def handle(self) -> list[Message]:
-        """Work off every Ready. Returns what may leave."""
+        """Process every pending Ready and return the messages to send."""
         out: list[Message] = []
         spins = 0
         while self.raw.has_ready():
             spins += 1
-            assert spins < 10_000, "has_ready for ever"
+            assert spins < 10_000, "has_ready never becomes false"
             ready = self.raw.ready()
             self.handed(self, ready)
             for message in ready.messages:
@@ -183,7 +183,7 @@ class Node:
         return out
 
     def sync_one(self) -> list[Message]:
-        """The oldest queued write becomes durable."""
+        """Complete the oldest queued write and return the messages that it releases."""
         ready = self.queue.popleft()
         self.disk.write(ready)
         messages = self.raw.advance(ready)
@@ -192,7 +192,7 @@ class Node:
         return messages
 
     def crash(self, keep: int = 0) -> None:
-        """Lose everything but the disk and the first ``keep`` queued writes."""
+        """Crash the node. Only the disk and the first ``keep`` queued writes survive."""
         for _ in range(keep):
             self.disk.write(self.queue.popleft())
         self.queue.clear()
@@ -200,7 +200,7 @@ class Node:
 
 
 class Cluster:
-    """Nodes and what is under way between them."""
+    """A set of nodes and the messages in flight between them."""
 
     def __init__(
         self,
@@ -213,16 +213,16 @@ class Cluster:
         draw: Callable[[NodeId], Any] | None = None,
         **config: Any,
     ) -> None:
-        """Make the nodes.
+        """Create the nodes.
 
         Args:
-            voters: How many, or which.
-            learners: Which.
-            logs: The terms of the entries that some nodes start with.
-            terms: Hard-state terms, where they are not the log's last term.
-            tracer: Hears what every core traces.
-            draw: Makes a node's random generator.
-            config: Settings of every core; elections take 10 ticks unless told otherwise.
+            voters: The number of voters, or their node numbers.
+            learners: The node numbers of the learners.
+            logs: Initial logs by node number, as the terms of their entries.
+            terms: Initial terms by node number. The default is the log's last term.
+            tracer: Receives the trace events of every core.
+            draw: Creates a node's random generator.
+            config: Settings for every core. The election timeout defaults to 10 ticks.
         """
         self.config = {"election_ticks": 10, "heartbeat_ticks": 1, **config}
         self.tracer = tracer or (lambda _node, _event, _fields: None)
@@ -241,7 +241,7 @@ class Cluster:
             self.boot(nid(number), Disk(hard, ZERO, self.first, entries))
 
     def boot(self, node_id: NodeId, disk: Disk | None = None) -> Node:
-        """Start a node; an empty disk makes a stranger that waits to be told."""
+        """Start a node. With an empty disk it has no membership and waits for a leader."""
         node = Node(node_id, disk or Disk(), self.config, self.draw(node_id), self.tracer)
         self.nodes[node_id] = node
         return node
@@ -254,14 +254,14 @@ class Cluster:
 
     @property
     def leader(self) -> Node | None:
-        """The live leader of the highest term."""
+        """The running leader with the highest term, if any."""
         leading = [n for n in self.nodes.values() if n.up and n.raw.role is Role.LEADER]
         return max(leading, key=lambda n: n.raw.term) if leading else None
 
     # -- the network ----------------------------------------------------------------------------
 
     def pump(self, node: Node) -> None:
-        """Let a node work, and put what it says on the network."""
+        """Process a node's pending work and put its messages on the network."""
         self.send(node, node.handle())
 
     def send(self, node: Node, messages: Iterable[Message]) -> None:
@@ -269,34 +269,34 @@ class Cluster:
             self.on_send(message)
             if isinstance(message, InstallSnapshot):
                 message = self._newest_snapshot(node, message)
-                if self._is_useless(message):
+                if self._is_redundant(message):
                     node.raw.report_snapshot(message.to, None)
                     self.on_drop(message)
                     continue
             self.network.append(message)
 
     def _newest_snapshot(self, node: Node, message: InstallSnapshot) -> InstallSnapshot:
-        """The driver streams its newest state and not the one that the core named."""
+        """Substitute the newest applied state, which the driver streams instead of the requested index."""
         log = node.raw.log
         index = log.applied_index
         term = log.term_at(index)
         assert term is not None
         return message._replace(meta=SnapshotMeta(LogId(index, term), log.membership_at(index)))
 
-    def _is_useless(self, message: InstallSnapshot) -> bool:
-        """Whether the receiver's driver refuses the stream at its beginning; its core does not hear of it."""
-        target = self._reached(message)
+    def _is_redundant(self, message: InstallSnapshot) -> bool:
+        """Whether the receiver's driver would reject the stream as unnecessary before its core sees it."""
+        target = self._receiver(message)
         return target is not None and message.meta.last.index <= target.raw.log.commit_index
 
-    def _reached(self, message: Message) -> Node | None:
-        """The node that a message gets to; None: it is down, unknown or cut off."""
+    def _receiver(self, message: Message) -> Node | None:
+        """Return a message's receiver, or None if it is down, unknown or partitioned away."""
         target = self.nodes.get(message.to)
         cut = (message.sender, message.to) in self.cuts
         return target if target is not None and target.up and not cut else None
 
     def deliver(self, message: Message) -> None:
-        """Hand one message over, whatever the network thinks of it; nothing happens when it is cut."""
-        target = self._reached(message)
+        """Deliver one specific message. It is dropped if the receiver is unreachable."""
+        target = self._receiver(message)
         if isinstance(message, InstallSnapshot):
             self._stream(message, self.nodes.get(message.sender), target)
         elif target is not None:
@@ -306,7 +306,7 @@ class Cluster:
             self.on_drop(message)
 
     def _stream(self, message: InstallSnapshot, sender: Node | None, target: Node | None) -> None:
-        """The stream ends: its end is told to the sender, and its content to the receiver."""
+        """Finish a snapshot stream: report the result to the sender and install it on the receiver."""
         if target is None:
             self.on_drop(message)
         if sender is not None and sender.up:
@@ -324,7 +324,7 @@ class Cluster:
             target.store_durable = last
 
     def settle(self, limit: int = 10_000) -> None:
-        """Deliver in order until nobody has anything to say."""
+        """Deliver messages in order until none are left."""
         for node in list(self.nodes.values()):
             if node.up:
                 self.pump(node)
@@ -332,10 +332,10 @@ class Cluster:
             if not self.network:
                 return
             self.deliver(self.network.pop(0))
-        raise AssertionError(f"never quiet: {self.network[:5]}")
+        raise AssertionError(f"the network never became idle: {self.network[:5]}")
 
     def tick(self, numbers: Iterable[int | str] | None = None, times: int = 1) -> None:
-        """Time passes at some nodes (default: all); what they say goes onto the network."""
+        """Tick the given nodes, or all of them, and put their messages on the network."""
         for _ in range(times):
             for node in [self[n] for n in numbers] if numbers else list(self.nodes.values()):
                 if node.up:
@@ -343,13 +343,13 @@ class Cluster:
                     self.pump(node)
 
     def run(self, ticks: int) -> None:
-        """Time passes everywhere, and everything is delivered after each tick."""
+        """Tick all nodes, and deliver all messages after each tick."""
         for _ in range(ticks):
             self.tick()
             self.settle()
 
     def cut(self, *groups: Sequence[int | str]) -> None:
-        """Only members of one group hear each other; a node may be in several."""
+        """Partition the network: nodes communicate only within a group. Groups may overlap."""
         ids = sorted(self.nodes)
         named = [{nid(n) for n in group} for group in groups]
         self.cuts = {(a, b) for a in ids for b in ids if not any(a in g and b in g for g in named)}
@@ -362,10 +362,10 @@ class Cluster:
     def heal(self) -> None:
         self.cuts = set()
 
-    # -- what happens often ---------------------------------------------------------------------
+    # -- common steps ---------------------------------------------------------------------------
 
     def elect(self, number: int | str) -> Node:
-        """Make this node the leader by an ordinary election with everybody's clock run down."""
+        """Expire all election timers and let this node win a regular election."""
         node = self[number]
         for other in self.nodes.values():
             other.core.elapsed = 1 << 20
@@ -379,7 +379,7 @@ class Cluster:
         return node
 
     def propose(self, number: int | str, *data: str) -> LogId:
-        """Propose and let everything happen."""
+        """Propose commands and deliver all resulting messages."""
         at = self[number].raw.propose([text.encode() for text in data])
         self.settle()
         return at
@@ -400,7 +400,7 @@ class Cluster:
 
 
 def without_n3(entries: int, **config: Any) -> Cluster:
-    """Three nodes; n1 leads, and n3 was cut off before so many entries, "0", "1", …, were written."""
+    """Return three nodes led by n1, in which n3 was isolated before ``entries`` writes ("0", "1", …)."""
     cluster = Cluster(3, **config)
     cluster.elect(1)
     cluster.isolate(3)

@@ -1,4 +1,4 @@
-"""Options of the golden stories."""
+"""Command-line options for the golden scripts."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite-scripts",
         action="store_true",
-        help="write what really happened into tests/raft/scripts/*.txt",
+        help="write the actual output into tests/raft/scripts/*.txt",
     )

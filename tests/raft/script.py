@@ -1,28 +1,31 @@
-"""The language of the golden stories in ``tests/raft/scripts``.
+"""The interpreter for the golden scripts in ``tests/raft/scripts``.
 
-A story is a text file of blocks: commands, a line ``----``, and everything that happened, until an
-empty line. Comments (``#``) stand above a block's commands.
+A script is a sequence of blocks. Each block has optional comments (``#``), commands, a line ``----``
+and the expected output, which ends at an empty line.
 
-Setting a scene
+Setup
     cluster nodes=3 [learners=4,5] [leader=1] [log1=1,1,2] [term1=3] [setting=number …]
-    show [state] [apply] [disk] [messages] [heartbeats]     what is told; everything but heartbeats
-                                                            unless said
+    show [state] [apply] [disk] [messages] [heartbeats]     select output (default: all but heartbeats)
 
-Time, disks, network
-    tick N…|all [times=k]        run TICKS (a tick everywhere, then everything is delivered)
-    settle                       deliver until it is quiet
-    deliver A B | drop A B | double A B | reverse A B       what is under way from A to B now
-    forget                       all that is under way is lost
+Time, disks and network
+    tick N…|all [times=k]        run TICKS (tick all nodes, then deliver all messages)
+    settle                       deliver messages until none are left
+    deliver A B | drop A B | double A B | reverse A B       act on the messages in flight from A to B
+    forget                       drop all messages in flight
     cut 1 2 | 3                  isolate N…                heal
     disk N slow|fast             sync N [count]            crash N [keep=count]      restart N
+
 Requests
     campaign N    propose N text…    read N name    transfer N M    unreachable N M    compact N index
-    join N M      promote N M        remove N M     replace N OLD NEW (as the steward does)
-    append A B term=t prev=i@t [entries=i@t,…] [commit=i]   a hand-made message from A to B
+    join N M      promote N M        remove N M
+
+Injected messages from A to B
+    append A B term=t prev=i@t [entries=i@t,…] [commit=i]
     heartbeat A B term=t commit=i [round=r]     confirm A B term=t round=r
     vote A B term=t last=i@t     snapshot A B term=t at=i@t
-Looking
-    logs          role, term, log and positions of every node
+
+Inspection
+    logs          print the role, term, log and indexes of every node
 """
 
 from __future__ import annotations
@@ -52,11 +55,11 @@ KINDS = ("state", "apply", "disk", "messages", "heartbeats")
 
 
 def rewrite(text: str) -> str:
-    """Play a story and return it with what really happened."""
-    story = Story()
+    """Run a script and return it with the actual output in place of the expected output."""
+    interpreter = Interpreter()
     out: list[str] = []
     for head, commands in _blocks(text):
-        out += [*head, *commands, "----", *story.play(commands), ""]
+        out += [*head, *commands, "----", *interpreter.play(commands), ""]
     return "\n".join(out)
 
 
@@ -81,8 +84,8 @@ def _blocks(text: str) -> list[tuple[list[str], list[str]]]:
     return blocks
 
 
-class Story:
-    """One cluster, and what is told about it."""
+class Interpreter:
+    """Runs script commands against one cluster and records the output."""
 
     def __init__(self) -> None:
         self.cluster = Cluster(0)
@@ -90,7 +93,7 @@ class Story:
         self.lines: list[str] = []
 
     def play(self, commands: list[str]) -> list[str]:
-        """Run some commands; returns what happened."""
+        """Run the commands and return their output."""
         self.lines = []
         for line in commands:
             if len(commands) > 1:
@@ -102,36 +105,36 @@ class Story:
             handler(*plain, **options)
         return self.lines
 
-    def tell(self, kind: str, text: str) -> None:
+    def record(self, kind: str, text: str) -> None:
         if kind in self.shown:
             self.lines.append(text)
 
-    # -- listening --------------------------------------------------------------------------------
+    # -- recording --------------------------------------------------------------------------------
 
     def _traced(self, node: str, event: str, fields: dict[str, Any]) -> None:
         told = " ".join(f"{k}={_plain(v)}" for k, v in fields.items() if v != "")
-        self.tell("state", f"{node} {event} {told}".rstrip())
+        self.record("state", f"{node} {event} {told}".rstrip())
 
-    def _said(self, message: Message) -> None:
+    def _sent(self, message: Message) -> None:
         heartbeat = isinstance(message, Heartbeat | HeartbeatReply)
         kind = "heartbeats" if heartbeat else "messages"
-        self.tell(kind, f"{message.sender} → {message.to} {describe(message)}")
+        self.record(kind, f"{message.sender} → {message.to} {describe(message)}")
 
     def _dropped(self, message: Message) -> None:
         heartbeat = isinstance(message, Heartbeat | HeartbeatReply)
         kind = "heartbeats" if heartbeat else "messages"
-        self.tell(kind, f"{message.sender} ✗ {message.to} {type(message).__name__}")
+        self.record(kind, f"{message.sender} ✗ {message.to} {type(message).__name__}")
 
     def _handed(self, node: Node, ready: Ready) -> None:
         if ready.snapshot is not None:
-            self.tell("apply", f"{node.id} installs snapshot {ready.snapshot.last}")
+            self.record("apply", f"{node.id} installs snapshot {ready.snapshot.last}")
         if ready.committed:
-            self.tell("apply", f"{node.id} applies {_entries(ready.committed)}")
+            self.record("apply", f"{node.id} applies {_entries(ready.committed)}")
         for state in ready.reads:
             reads = " ".join(str(read) for read in state.reads)
-            self.tell("apply", f"{node.id} answers {reads} at {state.index}")
+            self.record("apply", f"{node.id} serves {reads} at {state.index}")
         for read in ready.failed_reads:
-            self.tell("apply", f"{node.id} fails {read}")
+            self.record("apply", f"{node.id} fails {read}")
 
     def _written(self, node: Node, ready: Ready) -> None:
         parts: list[str] = []
@@ -142,11 +145,11 @@ class Story:
         if ready.entries:
             parts.append(_entries(ready.entries))
         if parts:
-            self.tell("disk", f"{node.id} saved {', '.join(parts)}")
+            self.record("disk", f"{node.id} saved {', '.join(parts)}")
 
     def _listen(self, node: Node) -> None:
         node.handed = self._handed
-        node.said = lambda _node, message: self._said(message)
+        node.said = lambda _node, message: self._sent(message)
         write = node.disk.write
 
         def written(ready: Ready) -> None:
@@ -155,7 +158,7 @@ class Story:
 
         node.disk.write = written  # type: ignore[method-assign]
 
-    # -- setting a scene ----------------------------------------------------------------------------
+    # -- setup --------------------------------------------------------------------------------------
 
     def do_cluster(
         self, nodes: str = "3", learners: str = "", leader: str = "", **options: str
@@ -256,9 +259,9 @@ class Story:
         try:
             request(node.raw)
         except NotLeader as error:
-            self.lines.append(f"{node.id} refuses: NotLeader leader={error.leader_id or '-'}")
+            self.lines.append(f"{node.id} rejects: NotLeader leader={error.leader_id or '-'}")
         except MembershipRefused as error:
-            self.lines.append(f"{node.id} refuses: {error}")
+            self.lines.append(f"{node.id} rejects: {error}")
         except KvnodeError as error:
             self.lines.append(f"{node.id} {type(error).__name__}: {error}")
         self.cluster.pump(node)
@@ -336,21 +339,22 @@ class Story:
         self._inject(Vote(nid(sender), nid(to), Term(int(term)), _log_id(last), transfer=False))
 
     def _inject(self, message: Message) -> None:
-        self._said(message)
+        self._sent(message)
         try:
             self.cluster.deliver(message)
         except KvnodeError as error:
             self.lines.append(f"{message.to} {type(error).__name__}: {error}")
 
-    # -- looking ------------------------------------------------------------------------------------------
+    # -- inspection
+    # ---------------------------------------------------------------------------------------
 
     def do_logs(self) -> None:
         for node in self.cluster.nodes.values():
-            self.lines.append(picture(node))
+            self.lines.append(summarize(node))
 
 
-def picture(node: Node) -> str:
-    """One node on one line."""
+def summarize(node: Node) -> str:
+    """Summarize a node's state in one line."""
     raw, log = node.raw, node.raw.log
     if not node.up:
         return f"{node.id} down"
@@ -360,7 +364,7 @@ def picture(node: Node) -> str:
         if node.id in raw.membership.voters
         else " learner"
         if node.id in raw.membership.learners
-        else " stranger"
+        else " non-member"
     )
     role = f"{raw.role.value}{kind}" if raw.role is not Role.FOLLOWER else (kind or " follower")[1:]
     base = f"base={log.base} " if log.base.index else ""
@@ -372,7 +376,7 @@ def picture(node: Node) -> str:
 
 
 def describe(message: Message) -> str:
-    """A message without its ends."""
+    """Format a message without its sender and receiver."""
     name, term = type(message).__name__, f"term={message.term}"
     match message:
         case PreVote():
@@ -380,7 +384,7 @@ def describe(message: Message) -> str:
         case Vote():
             return f"{name} {term} last={message.last}{' transfer' if message.transfer else ''}"
         case PreVoteReply() | VoteReply():
-            return f"{name} {term} {'granted' if message.granted else 'refused'}"
+            return f"{name} {term} {'granted' if message.granted else 'rejected'}"
         case AppendEntries():
             return (
                 f"{name} {term} prev={message.prev} [{_entries(message.entries)}] "
@@ -388,7 +392,7 @@ def describe(message: Message) -> str:
             )
         case AppendEntriesReply() if message.rejected:
             hint = LogId(message.match_index, message.hint_term)
-            return f"{name} {term} refused prev={message.prev_index} hint={hint}"
+            return f"{name} {term} rejected prev={message.prev_index} hint={hint}"
         case AppendEntriesReply():
             return f"{name} {term} match={message.match_index}"
         case Heartbeat():

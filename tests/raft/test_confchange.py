@@ -11,7 +11,7 @@ from tests.raft.cluster import Cluster, Node, member, membership, nid
 
 
 def grow(cluster: Cluster, number: int) -> None:
-    """A new node joins, catches up and is promoted."""
+    """Add a node as a learner, let it catch up and promote it."""
     leader = cluster.leader
     assert leader is not None
     cluster.boot(nid(number))
@@ -27,7 +27,7 @@ def remove(node: Node, number: int) -> None:
     node.raw.propose_membership(node.raw.membership.without(nid(number)))
 
 
-def test_a_cluster_grows_from_one_to_five_and_back() -> None:
+def test_cluster_grows_from_one_to_five_voters_and_back() -> None:
     cluster = Cluster(1)
     cluster.elect(1)
     for number in (2, 3, 4, 5):
@@ -42,8 +42,8 @@ def test_a_cluster_grows_from_one_to_five_and_back() -> None:
     assert cluster.raw(1).log.commit_index == cluster.raw(1).log.last_index
 
 
-def test_a_change_is_in_effect_when_appended() -> None:
-    """RC-42: of two voters and a promoted learner, two are a majority at once."""
+def test_change_takes_effect_when_appended() -> None:
+    """RC-42: the leader and the promoted learner commit the promotion without the other voter."""
     cluster = Cluster(2, learners=[3])
     leader = cluster.elect(1)
     cluster.run(1)
@@ -54,8 +54,8 @@ def test_a_change_is_in_effect_when_appended() -> None:
     assert cluster.raw(3).membership.voters == {nid(1), nid(2), nid(3)}
 
 
-def test_a_change_that_is_cut_off_is_rolled_back() -> None:
-    """RC-42: and its node is no longer a voter of anything."""
+def test_truncated_change_is_rolled_back() -> None:
+    """RC-42."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.isolate(1)
@@ -74,12 +74,12 @@ def test_a_change_that_is_cut_off_is_rolled_back() -> None:
         (membership([1, 2, 3, 4, 5]), "one voter"),
         (membership([1, 2, 4]), "one voter"),
         (membership([1]), "one voter"),
-        (membership([1, 2, 3], [3]), "either"),
+        (membership([1, 2, 3], [3]), "both"),
         (membership([1, 2, 3])._replace(members=()), "record"),
         (membership([1, 2, 3])._replace(learners=frozenset({nid(8)})), "record"),
     ],
 )
-def test_a_change_must_be_one_voter_and_whole(new: Membership, why: str) -> None:
+def test_invalid_change_is_rejected(new: Membership, why: str) -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     last = leader.raw.log.last_index
@@ -107,7 +107,7 @@ def test_one_change_at_a_time() -> None:
 
 
 def test_no_change_before_the_terms_first_commit() -> None:
-    """RC-43: see ``test_paper`` for what happens otherwise."""
+    """RC-43; see the 2015 membership bug in ``test_paper``."""
     cluster = Cluster(3, logs={1: [1], 2: [1], 3: [1]})
     leader = cluster[1]
     leader.raw.campaign()
@@ -120,8 +120,8 @@ def test_no_change_before_the_terms_first_commit() -> None:
     remove(leader, 3)
 
 
-def test_a_removal_that_would_leave_no_live_majority_is_refused() -> None:
-    """RC-45: the dead one must go first."""
+def test_removal_that_leaves_no_live_majority_is_rejected() -> None:
+    """RC-45: the dead voter must be removed first."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.run(1)
@@ -135,7 +135,7 @@ def test_a_removal_that_would_leave_no_live_majority_is_refused() -> None:
 
 
 def test_a_learner_may_be_added_or_removed_while_a_voter_is_down() -> None:
-    """It counts in no quorum (RC-44)."""
+    """A learner counts towards no quorum (RC-44)."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
@@ -148,7 +148,7 @@ def test_a_learner_may_be_added_or_removed_while_a_voter_is_down() -> None:
     assert leader.raw.log.commit_index == leader.raw.log.membership_index
 
 
-def test_a_removed_incarnation_never_comes_back() -> None:
+def test_removed_node_id_cannot_rejoin() -> None:
     """RC-47."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
@@ -158,7 +158,7 @@ def test_a_removed_incarnation_never_comes_back() -> None:
         leader.raw.propose_membership(leader.raw.membership.with_learner(member(nid(3))))
 
 
-def test_only_a_leader_that_is_not_leaving_changes_the_membership() -> None:
+def test_change_is_rejected_on_a_follower_and_during_a_transfer() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     with pytest.raises(NotLeader) as caught:
@@ -181,21 +181,21 @@ def test_a_removed_leader_does_not_count_itself_and_steps_down_when_it_is_commit
     cluster.deliver(requests[0])
     cluster.settle()
     assert leader.raw.role is Role.LEADER
-    assert leader.raw.log.commit_index == 1, "its own disk and one other are not two voters"
+    assert leader.raw.log.commit_index == 1, "the removed leader must not count itself"
     named = []
     leader.said = lambda _node, m: named.append(m) if isinstance(m, TimeoutNow) else None  # type: ignore[func-returns-value]
     cluster.deliver(requests[1])
     cluster.settle()
     assert leader.raw.role is Role.FOLLOWER
     assert len(named) == 1
-    assert cluster.leader is not None, "without waiting for a time-out"
+    assert cluster.leader is not None, "the successor must not wait for an election timeout"
     cluster.run(40)
     assert cluster.leader.id != nid(1)
-    assert leader.raw.term == 1, "it never campaigns again"
+    assert leader.raw.term == 1, "the removed leader must not campaign"
 
 
-def test_a_removed_follower_is_harmless() -> None:
-    """RC-47: it may never hear of its removal; RC-15 and RC-17 keep it quiet."""
+def test_removed_follower_does_not_disrupt_the_cluster() -> None:
+    """RC-47: it may never learn of its removal, but pre-vote and check quorum contain it (RC-15, RC-17)."""
     cluster = Cluster(4)
     leader = cluster.elect(1)
     cluster.isolate(4)
@@ -209,7 +209,7 @@ def test_a_removed_follower_is_harmless() -> None:
     assert cluster.raw(4).membership.voters == cluster.first.voters
 
 
-def test_answers_of_a_removed_node_are_ignored() -> None:
+def test_responses_from_a_removed_node_are_ignored() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     remove(leader, 3)
@@ -235,7 +235,7 @@ def test_the_membership_survives_compaction_snapshot_and_restart() -> None:
         assert node.raw.membership.voters == {nid(1), nid(2), nid(3)}
 
 
-def test_a_new_learner_starts_at_the_end_and_is_led_back() -> None:
+def test_new_learner_is_probed_from_the_end_of_the_log_and_catches_up() -> None:
     cluster = Cluster(1)
     leader = cluster.elect(1)
     for number in range(5):

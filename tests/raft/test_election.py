@@ -1,4 +1,6 @@
-"""Polls, votes, quorum checks and transfer (Raft §5.2, §5.4.1, thesis §3.10, §4.2.3, §6.2, §9.6)."""
+"""Pre-vote, voting, check quorum and leadership transfer (Raft §5.2, §5.4.1; thesis §3.10, §4.2.3,
+§9.6).
+"""
 
 from __future__ import annotations
 
@@ -23,12 +25,12 @@ from kvnode.raft.types import ZERO, HardState, Index, Role, SnapshotMeta, Term
 from tests.raft.cluster import Cluster, Disk, lid, log_of, membership, nid
 
 
-def said(node, kind):  # type: ignore[no-untyped-def]
+def sent(node, kind):  # type: ignore[no-untyped-def]
     return [m for m in node.handle() if isinstance(m, kind)]
 
 
 def every_message(term: int) -> list[Message]:
-    """One of each kind, from n1 to n2."""
+    """Return messages of the types that carry the sender's term, from n1 to n2."""
     a, b, t = nid(1), nid(2), Term(term)
     meta = SnapshotMeta(lid(1, 1), membership([1, 2, 3]))
     return [
@@ -45,8 +47,8 @@ def every_message(term: int) -> list[Message]:
 
 
 @pytest.mark.parametrize("message", every_message(7), ids=lambda m: type(m).__name__)
-def test_a_higher_term_makes_a_follower_of_it_first(message: Message) -> None:
-    """RC-13, Raft fig. 2 "rules for servers"; for each kind and each role."""
+def test_higher_term_makes_the_receiver_a_follower(message: Message) -> None:
+    """RC-13 and Raft fig. 2, "Rules for Servers", for each message type and role."""
     for role in ("follower", "pre_candidate", "candidate", "leader"):
         cluster = Cluster(3)
         node = cluster[2]
@@ -61,36 +63,36 @@ def test_a_higher_term_makes_a_follower_of_it_first(message: Message) -> None:
         node.handle()
         assert node.raw.role.value == role
         if role == "leader" and isinstance(message, Vote):
-            continue  # stickiness: see below
+            continue  # a leader ignores vote requests, which is tested below
         node.raw.step(message)
         assert (node.raw.role, node.raw.term) == (Role.FOLLOWER, 7)
 
 
 @pytest.mark.parametrize("message", every_message(1), ids=lambda m: type(m).__name__)
-def test_a_lower_term_changes_nothing(message: Message) -> None:
-    """RC-13, RC-27: late by minutes; only a leader of old is told the new term (RC-18)."""
+def test_message_with_a_lower_term_changes_nothing(message: Message) -> None:
+    """RC-13, RC-27. Only a stale leader gets a response, which carries the new term (RC-18)."""
     cluster = Cluster(3, terms={1: 5, 2: 5, 3: 5})
     node = cluster[2]
     before = node.raw.describe()
     node.raw.step(message)
-    answers = node.handle()
+    responses = node.handle()
     assert node.raw.describe() == before
     if isinstance(message, AppendEntries | Heartbeat):
-        assert answers == [HeartbeatReply(nid(2), nid(1), Term(5), 0)]
+        assert responses == [HeartbeatReply(nid(2), nid(1), Term(5), 0)]
     else:
-        assert not answers
+        assert not responses
 
 
-def test_messages_for_others_are_ignored() -> None:
-    """A restarted or renamed node may get what was meant for another (RC-27)."""
+def test_messages_for_other_nodes_are_ignored() -> None:
+    """A node can receive messages meant for the previous owner of its address (RC-27)."""
     cluster = Cluster(3)
     node = cluster[2]
     node.raw.step(Heartbeat(nid(1), nid(3), Term(9), Index(0), 0))
     assert node.raw.term == 0
 
 
-def test_a_poll_raises_no_term_at_either_end() -> None:
-    """RC-15: nothing is stored, nothing is reset."""
+def test_pre_vote_changes_no_term() -> None:
+    """RC-15: nothing is persisted and no timer is reset."""
     cluster = Cluster(3)
     one, two = cluster[1], cluster[2]
     two.core.elapsed = 7
@@ -98,15 +100,17 @@ def test_a_poll_raises_no_term_at_either_end() -> None:
     cluster.pump(one)
     cluster.deliver(next(m for m in cluster.network if m.to == two.id))
     assert one.raw.term == two.raw.term == 0
-    assert (two.raw.vote, two.core.elapsed) == (None, 7), "RC-14: a poll resets no clock"
+    assert (two.raw.vote, two.core.elapsed) == (None, 7), (
+        "RC-14: a pre-vote must not reset the timer"
+    )
     assert not one.queue
     assert one.disk.hard_state == (0, None)
 
 
 @pytest.mark.parametrize("kind", [VoteReply, PreVoteReply])
 @pytest.mark.parametrize("term", [0, 1, 2])
-def test_an_answer_counts_only_in_its_own_poll(kind: type[Message], term: int) -> None:
-    """RC-16: type and term are part of the message; canonical/raft #196."""
+def test_response_counts_only_in_its_own_election_phase(kind: type[Message], term: int) -> None:
+    """RC-16: the type and term of a response identify its phase; canonical/raft #196."""
     cluster = Cluster(5)
     node = cluster[1]
     node.raw.campaign()
@@ -116,7 +120,7 @@ def test_an_answer_counts_only_in_its_own_poll(kind: type[Message], term: int) -
         node.handle()
     if kind is PreVoteReply and term == 1:
         assert node.raw.role is Role.CANDIDATE
-        for other in (2, 3):  # doubled poll answers are no votes
+        for other in (2, 3):  # duplicated pre-votes do not count as votes
             node.raw.step(PreVoteReply(nid(other), nid(1), Term(1), granted=True))
             node.handle()
         assert node.raw.role is Role.CANDIDATE
@@ -125,7 +129,7 @@ def test_an_answer_counts_only_in_its_own_poll(kind: type[Message], term: int) -
         assert node.raw.role is not Role.LEADER
 
 
-def test_a_doubled_vote_counts_once() -> None:
+def test_duplicated_vote_counts_once() -> None:
     cluster = Cluster(5)
     node = cluster[1]
     node.raw.campaign()
@@ -138,13 +142,13 @@ def test_a_doubled_vote_counts_once() -> None:
         node.handle()
     assert node.raw.role is Role.CANDIDATE
     node.raw.step(VoteReply(nid(9), nid(1), Term(1), granted=True))
-    assert node.raw.role is Role.CANDIDATE, "strangers and learners do not count"
+    assert node.raw.role is Role.CANDIDATE, "votes of non-voters must not count"
     node.raw.step(VoteReply(nid(3), nid(1), Term(1), granted=True))
     assert node.raw.role is Role.LEADER
 
 
-def test_the_own_vote_counts_once_it_is_saved() -> None:
-    """RC-2: two nodes, a slow disk, and the other's vote is not enough."""
+def test_own_vote_counts_only_once_it_is_durable() -> None:
+    """RC-2: even a single node is not the leader until its vote is on disk."""
     cluster = Cluster(1)
     node = cluster[1]
     node.syncs = False
@@ -168,7 +172,7 @@ def test_the_own_vote_counts_once_it_is_saved() -> None:
     ],
 )
 def test_a_vote_needs_a_log_at_least_as_up_to_date(mine, theirs, granted) -> None:  # type: ignore[no-untyped-def]
-    """RC-12, Raft §5.4.1; the poll judges alike."""
+    """RC-12, Raft §5.4.1. The same rule applies to pre-votes."""
     last = log_of(*theirs)[-1].id if theirs else ZERO
     for message in (
         PreVote(nid(1), nid(2), Term(5), last),
@@ -176,49 +180,49 @@ def test_a_vote_needs_a_log_at_least_as_up_to_date(mine, theirs, granted) -> Non
     ):
         cluster = Cluster(3, logs={2: mine})
         cluster[2].raw.step(message)
-        (answer,) = said(cluster[2], PreVoteReply | VoteReply)
-        assert answer.granted is granted
+        (response,) = sent(cluster[2], PreVoteReply | VoteReply)
+        assert response.granted is granted
 
 
-def test_one_vote_per_term_and_the_same_again() -> None:
-    """Raft §5.2: first come, first served; a doubled request gets the same answer."""
+def test_one_vote_per_term_is_granted_idempotently() -> None:
+    """Raft §5.2: first come, first served. A duplicated request gets the same response."""
     cluster = Cluster(3)
     node = cluster[2]
-    answers = []
+    responses = []
     for sender in (1, 3, 1):
         node.raw.step(Vote(nid(sender), nid(2), Term(4), ZERO, transfer=False))
-        answers += said(node, VoteReply)
-    assert [a.granted for a in answers] == [True, False, True]
+        responses += sent(node, VoteReply)
+    assert [a.granted for a in responses] == [True, False, True]
 
 
 def test_no_vote_against_a_leader_of_the_same_term() -> None:
-    """Its vote may be unsaved after a restart; that leader won without it, so nobody else can."""
+    """The term already has a leader, so no other candidate can win it."""
     cluster = Cluster(3)
     node = cluster[2]
     node.raw.step(Heartbeat(nid(1), nid(2), Term(4), Index(0), 0))
     node.raw.step(Vote(nid(3), nid(2), Term(4), ZERO, transfer=False))
-    (answer,) = said(node, VoteReply)
-    assert not answer.granted
+    (response,) = sent(node, VoteReply)
+    assert not response.granted
 
 
-def test_only_a_granted_vote_or_a_leader_resets_the_clock() -> None:
+def test_only_a_granted_vote_or_the_leader_resets_the_election_timer() -> None:
     """RC-14, hashicorp/raft #609."""
     cluster = Cluster(3, logs={2: [1, 1]})
     node = cluster[2]
     node.core.elapsed = 8
     node.raw.step(Vote(nid(1), nid(2), Term(4), ZERO, transfer=False))
-    assert node.core.elapsed == 8, "refused: the log is behind"
+    assert node.core.elapsed == 8, "a rejected vote must not reset the timer"
     node.raw.step(Vote(nid(1), nid(2), Term(4), lid(2, 1), transfer=False))
     assert node.core.elapsed == 0
     node.core.elapsed = 8
     node.raw.step(Heartbeat(nid(1), nid(2), Term(3), Index(0), 0))
-    assert node.core.elapsed == 8, "an old leader"
+    assert node.core.elapsed == 8, "a stale leader must not reset the timer"
     node.raw.step(Heartbeat(nid(1), nid(2), Term(4), Index(0), 0))
     assert node.core.elapsed == 0
 
 
-def test_time_outs_are_drawn_anew_for_each_election() -> None:
-    """RC-14: two nodes that collided once must not collide for ever."""
+def test_election_timeout_is_redrawn_for_each_election() -> None:
+    """RC-14: two nodes that collided once must not collide forever."""
     cluster = Cluster(3, draw=lambda node: random.Random(node))
     node = cluster[1]
     drawn = set()
@@ -230,16 +234,16 @@ def test_time_outs_are_drawn_anew_for_each_election() -> None:
     assert all(10 <= ticks < 20 for ticks in drawn)
 
 
-@pytest.mark.parametrize("kind", ["poll", "vote"])
-def test_who_hears_a_leader_ignores_requests_for_votes(kind: str) -> None:
-    """RC-17, thesis §4.2.3: a node that lost touch does not disturb. The leader itself likewise."""
+@pytest.mark.parametrize("kind", ["pre_vote", "vote"])
+def test_node_with_an_active_leader_ignores_vote_requests(kind: str) -> None:
+    """RC-17, thesis §4.2.3: a node that lost contact disrupts neither the followers nor the leader."""
     cluster = Cluster(3)
     cluster.elect(1)
     for number in (1, 2):
         node = cluster[number]
         message: Message = (
             PreVote(nid(3), nid(number), Term(9), lid(9, 9))
-            if kind == "poll"
+            if kind == "pre_vote"
             else Vote(nid(3), nid(number), Term(9), lid(9, 9), transfer=False)
         )
         node.raw.step(message)
@@ -249,30 +253,30 @@ def test_who_hears_a_leader_ignores_requests_for_votes(kind: str) -> None:
     assert cluster.raw(2).leader_id == nid(1)
     cluster.network.clear()
     cluster[2].raw.step(PreVote(nid(3), nid(2), Term(9), lid(9, 9)))
-    assert [m.granted for m in said(cluster[2], PreVoteReply)] == [True]
+    assert [m.granted for m in sent(cluster[2], PreVoteReply)] == [True]
 
 
 def test_a_learner_never_campaigns_but_votes() -> None:
-    """RC-20, etcd #10998: it may be a voter that has not heard of it."""
+    """RC-20, etcd #10998: it may have been promoted without knowing it yet."""
     cluster = Cluster(2, learners=[3])
     cluster.tick([3], 100)
     cluster[3].raw.campaign()
     assert cluster.raw(3).role is Role.FOLLOWER
     cluster[3].raw.step(Vote(nid(1), nid(3), Term(1), ZERO, transfer=False))
-    assert [m.granted for m in said(cluster[3], VoteReply)] == [True]
+    assert [m.granted for m in sent(cluster[3], VoteReply)] == [True]
 
 
-def test_a_stranger_waits_to_be_told() -> None:
-    """An empty node knows no membership: it never campaigns, and answers (RC-49 is the driver's)."""
+def test_node_without_a_membership_never_campaigns() -> None:
+    """An empty node stays silent until a leader contacts it."""
     cluster = Cluster(1)
-    stranger = cluster.boot(nid(7), Disk())
+    empty_node = cluster.boot(nid(7), Disk())
     for _ in range(100):
-        stranger.raw.tick()
-    assert stranger.raw.role is Role.FOLLOWER
-    assert not stranger.handle()
+        empty_node.raw.tick()
+    assert empty_node.raw.role is Role.FOLLOWER
+    assert not empty_node.handle()
 
 
-def test_a_refused_poll_ends_when_it_cannot_be_won() -> None:
+def test_pre_candidate_becomes_a_follower_when_it_cannot_win() -> None:
     cluster = Cluster(3, terms={1: 3, 2: 3, 3: 3}, logs={2: [1], 3: [1]})
     cluster[1].raw.campaign()
     cluster.settle()
@@ -280,7 +284,7 @@ def test_a_refused_poll_ends_when_it_cannot_be_won() -> None:
     assert cluster.raw(1).term == 3
 
 
-def test_a_split_vote_is_tried_again_in_a_new_term() -> None:
+def test_split_vote_is_retried_in_a_new_term() -> None:
     """Raft §5.2."""
     cluster = Cluster(2)
     for number in (1, 2):
@@ -295,7 +299,7 @@ def test_a_split_vote_is_tried_again_in_a_new_term() -> None:
 
 
 def test_a_leader_steps_down_after_an_election_timeout_without_a_quorum() -> None:
-    """RC-17: and not before, although nobody has ever answered it."""
+    """RC-17: it steps down after exactly one election timeout."""
     cluster = Cluster(5)
     leader = cluster.elect(1)
     cluster.cut([1, 2])
@@ -303,10 +307,10 @@ def test_a_leader_steps_down_after_an_election_timeout_without_a_quorum() -> Non
     assert leader.raw.role is Role.LEADER
     cluster.run(1)
     assert leader.raw.role is Role.FOLLOWER
-    assert leader.raw.term == 1, "the term does not rise by it"
+    assert leader.raw.term == 1, "stepping down must not change the term"
 
 
-def test_a_leader_with_a_bare_quorum_stays() -> None:
+def test_leader_with_a_minimal_quorum_stays_leader() -> None:
     cluster = Cluster(5)
     leader = cluster.elect(1)
     cluster.isolate(4, 5)
@@ -314,8 +318,8 @@ def test_a_leader_with_a_bare_quorum_stays() -> None:
     assert leader.raw.role is Role.LEADER
 
 
-def test_a_broken_connection_to_the_leader_shortens_the_wait() -> None:
-    """It no longer vouches for it, but asks others before it raises a term."""
+def test_broken_connection_to_the_leader_shortens_the_election_timeout() -> None:
+    """The follower campaigns sooner, but the pre-vote keeps it from deposing a live leader."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster[2].raw.report_unreachable(nid(3))
@@ -324,7 +328,7 @@ def test_a_broken_connection_to_the_leader_shortens_the_wait() -> None:
     cluster.tick([2], 2)
     assert cluster.raw(2).role is Role.PRE_CANDIDATE
     cluster.settle()
-    assert cluster.raw(2).term == 1, "n3 still hears the leader"
+    assert cluster.raw(2).term == 1, "n3 still hears from the leader"
     cluster.run(2)
     assert cluster.raw(2).leader_id == nid(1)
 
@@ -339,12 +343,12 @@ def test_timeout_now_is_obeyed_only_from_the_leader_in_its_term() -> None:
     for sender, to, term in ((3, 2, 1), (1, 2, 0), (1, 4, 1), (3, 2, 5)):
         cluster[to].raw.step(TimeoutNow(nid(sender), nid(to), Term(term)))
         assert cluster.raw(to).role is Role.FOLLOWER
-    assert cluster.raw(2).term == 5, "a higher term is adopted all the same"
+    assert cluster.raw(2).term == 5, "a higher term must still be adopted"
     cluster[3].raw.step(TimeoutNow(nid(1), nid(3), Term(1)))
     assert cluster.raw(3).role is Role.CANDIDATE
 
 
-def test_a_transfer_to_a_node_that_is_removed_meanwhile_ends() -> None:
+def test_transfer_is_aborted_when_its_target_is_removed() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
@@ -359,8 +363,8 @@ def test_a_transfer_to_a_node_that_is_removed_meanwhile_ends() -> None:
     assert not leader.raw.is_transferring
 
 
-def test_reads_go_on_during_a_transfer() -> None:
-    """A read needs no entry; the round shows whether this node still leads."""
+def test_reads_continue_during_a_transfer() -> None:
+    """A read needs no log entry, and its round shows whether this node is still the leader."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
@@ -379,7 +383,7 @@ def test_the_old_leader_grants_its_vote_to_the_target() -> None:
     assert cluster.raw(1).vote == nid(2)
 
 
-def test_a_restart_forgets_no_vote() -> None:
+def test_vote_is_remembered_after_a_restart() -> None:
     """RC-2, thesis §3.8."""
     cluster = Cluster(3)
     cluster[2].raw.step(Vote(nid(1), nid(2), Term(1), ZERO, transfer=False))
@@ -388,5 +392,5 @@ def test_a_restart_forgets_no_vote() -> None:
     cluster.restart(2)
     assert cluster[2].disk.hard_state == HardState(Term(1), nid(1))
     cluster[2].raw.step(Vote(nid(3), nid(2), Term(1), ZERO, transfer=False))
-    (answer,) = said(cluster[2], VoteReply)
-    assert not answer.granted
+    (response,) = sent(cluster[2], VoteReply)
+    assert not response.granted

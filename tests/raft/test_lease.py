@@ -1,4 +1,4 @@
-"""Leases: what a leader may rely on, and who promises it (thesis §6.4.1, RC-34)."""
+"""Leader leases and the voters' promises (thesis §6.4.1, RC-34)."""
 
 from __future__ import annotations
 
@@ -15,44 +15,44 @@ from kvnode.raft.types import Role, Term
 from tests.raft.cluster import Cluster, Node, nid
 
 PROMISE_MS = 250
-"""Five ticks; a time-out takes ten."""
+"""Five ticks. The election timeout is ten."""
 
 
-def led(voters: int = 3) -> Cluster:
-    """A cluster whose disks know of promises; n1 leads."""
+def start(voters: int = 3) -> Cluster:
+    """Return a cluster led by n1, whose nodes are allowed to give promises."""
     cluster = Cluster(voters, promise_ms=PROMISE_MS)
     for node in cluster.nodes.values():
-        node.core.promised_until = 0  # nobody was asked for any before
+        node.core.promised_until = 0  # skip the promise that a node honors at startup
     cluster.elect(1)
     return cluster
 
 
-def ask(cluster: Cluster, now_us: int, promise_ms: int = PROMISE_MS) -> None:
-    """The leader asks at its next heartbeat; what it says is under way."""
+def request_lease(cluster: Cluster, now_us: int, promise_ms: int = PROMISE_MS) -> None:
+    """Request a lease at the leader's next heartbeat, and leave the messages in flight."""
     cluster.tick([1])
     cluster[1].raw.ask_for_lease(now_us, promise_ms)
     cluster.pump(cluster[1])
 
 
-def refuses(node: Node, *, learned: bool = False) -> bool:
-    """Whether a node refuses polls and votes to another one whose log is as good."""
-    if learned:  # the new term, from a node that nobody votes for
+def denies_votes(node: Node, *, learned: bool = False) -> bool:
+    """Whether a node denies pre-votes and votes to a candidate with an up-to-date log."""
+    if learned:  # first learn the new term from a message that is not a vote request
         node.raw.step(HeartbeatReply(nid(9), node.id, Term(node.raw.term + 1), 0))
     last = node.raw.log.last
     term = Term(node.raw.term + (0 if learned else 1))
     node.raw.step(PreVote(nid(8), node.id, Term(node.raw.term + 1), last))
     node.raw.step(Vote(nid(8), node.id, term, last, False))
-    said = [m for m in node.handle() if isinstance(m, PreVoteReply | VoteReply) and m.granted]
-    return not said
+    grants = [m for m in node.handle() if isinstance(m, PreVoteReply | VoteReply) and m.granted]
+    return not grants
 
 
-def test_a_lease_begins_when_a_majority_was_asked_for_it() -> None:
-    """Not when it answered: its promises may be nearly over by then."""
-    cluster = led(5)
+def test_lease_starts_when_the_granted_request_was_sent() -> None:
+    """It does not start with the responses, because the promises may have almost expired by then."""
+    cluster = start(5)
     raw = cluster.raw(1)
-    ask(cluster, 1000)
+    request_lease(cluster, 1000)
     cluster.network, early = [], cluster.network
-    ask(cluster, 2000)
+    request_lease(cluster, 2000)
     late, cluster.network = [m for m in cluster.network if isinstance(m, Lease)], []
     assert raw.leased_since_us == 0
     for message in early:
@@ -62,47 +62,47 @@ def test_a_lease_begins_when_a_majority_was_asked_for_it() -> None:
     assert raw.leased_since_us == 1000
     cluster.deliver(next(message for message in late if message.to == nid(4)))
     cluster.settle()
-    assert raw.leased_since_us == 1000, "two of five were asked later"
+    assert raw.leased_since_us == 1000, "only two of five granted the later request"
     cluster.deliver(next(message for message in late if message.to == nid(2)))
     cluster.settle()
     assert raw.leased_since_us == 2000
 
 
-def test_an_answer_to_what_was_never_asked_counts_for_nothing() -> None:
-    cluster = led()
-    ask(cluster, 1000)
+def test_response_to_a_request_that_was_never_sent_is_ignored() -> None:
+    cluster = start()
+    request_lease(cluster, 1000)
     cluster.network = []
     cluster.raw(1).step(LeaseReply(nid(2), nid(1), Term(1), 5000))
     assert cluster.raw(1).leased_since_us == 0
 
 
-def test_who_has_promised_helps_nobody_else_to_lead() -> None:
-    """Whatever it hears of the leader or of newer terms meanwhile."""
+def test_promise_blocks_voting_and_campaigning() -> None:
+    """The promise holds even after a disconnect from the leader or a term change."""
     for learned in (False, True):
-        cluster = led()
-        ask(cluster, 1000)
+        cluster = start()
+        request_lease(cluster, 1000)
         cluster.settle()
         follower = cluster[2]
         follower.raw.report_unreachable(nid(1))
         for _ in range(5):
-            assert refuses(follower, learned=learned)
+            assert denies_votes(follower, learned=learned)
             learned = False
             follower.raw.tick()
         follower.raw.campaign()
         assert follower.raw.role is Role.FOLLOWER
         for _ in range(12):
             follower.raw.tick()
-        assert follower.raw.role is not Role.FOLLOWER, "the promise is over"
+        assert follower.raw.role is not Role.FOLLOWER, "the promise has expired"
 
 
-def test_who_has_promised_does_not_campaign_even_after_its_own_time_out() -> None:
-    """The leader may have a longer one, and asks for longer promises."""
+def test_promise_outlasts_the_election_timeout() -> None:
+    """A leader with a longer election timeout requests longer promises."""
     long_ms = 6 * PROMISE_MS  # thirty ticks
     cluster = Cluster(3, promise_ms=long_ms)
     for node in cluster.nodes.values():
         node.core.promised_until = 0
     cluster.elect(1)
-    ask(cluster, 1000, long_ms)
+    request_lease(cluster, 1000, long_ms)
     cluster.settle()
     follower = cluster.raw(2)
     for _ in range(30):
@@ -113,74 +113,76 @@ def test_who_has_promised_does_not_campaign_even_after_its_own_time_out() -> Non
     assert follower.role is Role.PRE_CANDIDATE
 
 
-def test_a_promise_outlives_the_process() -> None:
-    cluster = led()
-    ask(cluster, 1000)
+def test_promise_survives_a_restart() -> None:
+    cluster = start()
+    request_lease(cluster, 1000)
     cluster.settle()
     follower = cluster.restart(2)
     for _ in range(5):
-        assert refuses(follower)
+        assert denies_votes(follower)
         follower.raw.tick()
     for _ in range(3):
         follower.raw.tick()
-    assert not refuses(follower)
+    assert not denies_votes(follower)
 
 
-def test_nobody_promises_what_its_disk_does_not_know_of() -> None:
-    cluster = led()
-    ask(cluster, 1000, PROMISE_MS + 1)
+def test_promise_is_given_only_once_its_length_is_on_disk() -> None:
+    cluster = start()
+    request_lease(cluster, 1000, PROMISE_MS + 1)
     cluster.settle()
     assert cluster.raw(1).leased_since_us == 0
     assert cluster.raw(2).promise_wanted_ms == PROMISE_MS + 1
     cluster.raw(2).allow_promises(PROMISE_MS + 1)
-    ask(cluster, 2000, PROMISE_MS + 1)
+    request_lease(cluster, 2000, PROMISE_MS + 1)
     cluster.settle()
     assert cluster.raw(1).leased_since_us == 2000
-    ask(cluster, 3000, 1 << 40)
+    request_lease(cluster, 3000, 1 << 40)
     cluster.settle()
-    assert cluster.raw(2).promise_wanted_ms == PROMISE_MS + 1, "a cluster without a leader for ever"
+    assert cluster.raw(2).promise_wanted_ms == PROMISE_MS + 1, "an excessive request is ignored"
 
 
-def test_who_was_told_to_take_over_may_do_so_at_any_time() -> None:
-    """So the lease is over, also when the leader gives up waiting; and promises do not bind against it."""
-    cluster = led()
-    ask(cluster, 1000)
+def test_timeout_now_ends_the_lease_for_the_rest_of_the_term() -> None:
+    """The target can still take over after the transfer was aborted, and promises do not stop it."""
+    cluster = start()
+    request_lease(cluster, 1000)
     cluster.settle()
     leader = cluster[1]
     leader.raw.transfer_leadership(nid(2))
     assert leader.raw.leased_since_us == 0
-    told = leader.handle()
+    delayed = leader.handle()
     for now_us in range(2000, 2030):
-        ask(cluster, now_us)
+        request_lease(cluster, now_us)
         cluster.settle()
     assert leader.raw.role is Role.LEADER
     assert not leader.raw.is_transferring
     assert leader.raw.leased_since_us == 0
-    for message in told:
+    for message in delayed:
         cluster.deliver(message)
     cluster.settle()
     assert cluster.raw(2).role is Role.LEADER
     assert leader.raw.role is Role.FOLLOWER
 
 
-def test_promises_do_not_hold_a_handover_up() -> None:
-    """Of five voters the successor needs one that has promised, besides the leader."""
-    cluster = led(5)
-    ask(cluster, 1000)
+def test_promises_do_not_block_a_leadership_transfer() -> None:
+    """With five voters, the target needs the vote of a node that has promised, in addition to the
+    leader's.
+    """
+    cluster = start(5)
+    request_lease(cluster, 1000)
     cluster.settle()
     cluster[1].raw.transfer_leadership(nid(2))
     cluster.settle()
     assert cluster.raw(2).role is Role.LEADER
 
 
-def test_a_lease_is_given_by_the_voters_of_this_moment() -> None:
-    cluster = led()
+def test_lease_depends_on_the_current_voters() -> None:
+    cluster = start()
     leader = cluster[1]
-    ask(cluster, 1000)
+    request_lease(cluster, 1000)
     cluster.network = [message for message in cluster.network if message.to != nid(3)]
     cluster.settle()
     assert leader.raw.leased_since_us == 1000
-    ask(cluster, 2000)
+    request_lease(cluster, 2000)
     cluster.network = [message for message in cluster.network if message.to != nid(2)]
     cluster.settle()
     assert leader.raw.leased_since_us == 2000
@@ -193,7 +195,7 @@ def test_a_lease_is_given_by_the_voters_of_this_moment() -> None:
 
 def test_no_lease_before_the_terms_first_commit() -> None:
     """RC-22: the new leader does not know yet what its predecessors committed."""
-    cluster = led()
+    cluster = start()
     successor = cluster[2]
     cluster.isolate(1)
     for node in (cluster[2], cluster[3]):
@@ -202,7 +204,7 @@ def test_no_lease_before_the_terms_first_commit() -> None:
     cluster.pump(successor)
     while successor.raw.role is not Role.LEADER:
         cluster.deliver(cluster.network.pop(0))
-    cluster.network = []  # the term's first entry, too
+    cluster.network = []  # this also drops the term's no-op
     successor.raw.ask_for_lease(1000, PROMISE_MS)
     for message in successor.handle():
         if isinstance(message, Lease) and message.to == nid(3):

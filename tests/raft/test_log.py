@@ -1,4 +1,4 @@
-"""The log in memory, against a model that is a list."""
+"""The in-memory log, tested with examples and against a list as the model."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def change(index: int, term: int, *voters: int) -> Entry:
     return Entry(Index(index), Term(term), EntryKind.MEMBERSHIP, membership(voters).encode())
 
 
-# -- looking ---------------------------------------------------------------------------------------
+# -- queries ---------------------------------------------------------------------------------------
 
 
 def test_a_new_log_begins_after_its_base() -> None:
@@ -39,14 +39,14 @@ def test_a_new_log_begins_after_its_base() -> None:
 @pytest.mark.parametrize(
     "entries", [[command(2, 1)], [command(1, 1), command(3, 1)], [command(1, 2), command(2, 1)]]
 )
-def test_a_log_with_a_gap_or_falling_terms_is_not_woken(entries: list[Entry]) -> None:
-    """What the disk holds is checked, in every build (RC-71, RC-75)."""
+def test_log_with_a_gap_or_decreasing_terms_is_rejected(entries: list[Entry]) -> None:
+    """Entries loaded from disk are validated in every build (RC-71, RC-75)."""
     with pytest.raises(InvariantBroken):
         RaftLog(ZERO, membership([1]), entries)
 
 
 @pytest.mark.parametrize(
-    ("last", "is_so"),
+    ("last", "expected"),
     [
         (lid(3, 2), True),
         (lid(2, 2), False),
@@ -56,9 +56,9 @@ def test_a_log_with_a_gap_or_falling_terms_is_not_woken(entries: list[Entry]) ->
         (ZERO, False),
     ],
 )
-def test_up_to_date_means_later_last_term_then_longer(last, is_so: bool) -> None:  # type: ignore[no-untyped-def]
+def test_up_to_date_means_later_last_term_then_longer(last, expected: bool) -> None:  # type: ignore[no-untyped-def]
     """Raft §5.4.1, RC-12: here the log ends in 3@2."""
-    assert make(1, 2, 2).is_up_to_date(last) is is_so
+    assert make(1, 2, 2).is_up_to_date(last) is expected
 
 
 @pytest.mark.parametrize(
@@ -75,12 +75,12 @@ def test_up_to_date_means_later_last_term_then_longer(last, is_so: bool) -> None
     ],
 )
 def test_find_conflict_gives_the_last_position_not_above_a_term(index, term, found) -> None:  # type: ignore[no-untyped-def]
-    """RC-26: no later position can match a leader whose entry there has this term."""
+    """RC-26: no later position can match a leader whose entry at ``index`` has this term."""
     assert make(1, 1, 1, 4, 4, 6).find_conflict(Index(index), Term(term)) == found
 
 
-def test_a_slice_is_cut_at_its_bytes_but_never_to_nothing() -> None:
-    """A single entry larger than the bound must travel too."""
+def test_slice_respects_the_byte_limit_but_returns_at_least_one_entry() -> None:
+    """An entry that exceeds the limit must still be replicated."""
     log = make(1, 1, 1, 1)
     size = entry_bytes(log.slice(Index(1), Index(2), 1)[0])
     assert len(log.slice(Index(1), Index(5), 1)) == 1
@@ -93,8 +93,8 @@ def test_a_slice_is_cut_at_its_bytes_but_never_to_nothing() -> None:
 # -- appending -------------------------------------------------------------------------------------
 
 
-def test_only_a_real_conflict_cuts() -> None:
-    """RC-23: a short, old or doubled request must not remove newer matching entries."""
+def test_log_is_truncated_only_at_a_conflict() -> None:
+    """RC-23: a short, stale or duplicated request must not remove newer matching entries."""
     log = make(1, 1, 2, 2)
     assert log.append_after(lid(1, 1), log_of(1, 1)[1:]) == 2
     assert log.append_after(lid(2, 1), ()) == 2
@@ -103,15 +103,15 @@ def test_only_a_real_conflict_cuts() -> None:
     assert log.last == lid(3, 3)
 
 
-def test_what_does_not_match_changes_nothing() -> None:
+def test_append_after_a_mismatched_position_changes_nothing() -> None:
     log = make(1, 1)
     assert log.append_after(lid(2, 2), [command(3, 2)]) is None
     assert log.append_after(lid(5, 1), [command(6, 1)]) is None
     assert log.last == lid(2, 1)
 
 
-def test_committed_entries_are_never_cut() -> None:
-    """RC-24: that would be a broken invariant, so the node stops; nothing is changed before."""
+def test_committed_entries_are_never_truncated() -> None:
+    """RC-24: the node stops with a broken invariant, and the log is left unchanged."""
     log = make(1, 1, 1)
     log.commit_to(Index(2))
     with pytest.raises(InvariantBroken):
@@ -129,7 +129,7 @@ def test_a_commit_index_beyond_the_log_is_reported_as_lost_entries() -> None:
         make(1).commit_to(Index(2))
 
 
-def test_the_commit_index_only_rises() -> None:
+def test_commit_index_never_decreases() -> None:
     log = make(1, 1)
     assert log.commit_to(Index(2))
     assert not log.commit_to(Index(1))
@@ -139,7 +139,7 @@ def test_the_commit_index_only_rises() -> None:
 # -- memberships -------------------------------------------------------------------------------------
 
 
-def test_a_membership_is_in_effect_when_appended_and_rolled_back_when_cut() -> None:
+def test_membership_takes_effect_when_appended_and_is_rolled_back_when_truncated() -> None:
     """RC-42, thesis §4.1."""
     log = make(1)
     log.append(change(2, 1, 1, 2, 3, 4))
@@ -154,7 +154,7 @@ def test_a_membership_is_in_effect_when_appended_and_rolled_back_when_cut() -> N
 
 
 def test_the_membership_at_an_index_survives_compaction() -> None:
-    """RC-36: a snapshot carries the membership in force at its end."""
+    """RC-36: a snapshot carries the membership in effect at its last index."""
     log = RaftLog(ZERO, membership([1]), [command(1, 1), change(2, 1, 1, 2), command(3, 1)])
     log.commit_to(Index(3))
     log.take_committed(10**9)
@@ -165,8 +165,8 @@ def test_the_membership_at_an_index_survives_compaction() -> None:
     assert log.membership_index == 3
 
 
-def test_a_snapshot_replaces_everything() -> None:
-    """RC-37. Nothing counts as stable before the disk has taken the reset (RC-3)."""
+def test_reset_replaces_the_whole_log() -> None:
+    """RC-37. Nothing is stable until the reset is on disk (RC-3)."""
     log = make(1, 1, 1)
     log.reset(lid(9, 4), membership([7]))
     assert (log.base, log.last, log.bytes) == (lid(9, 4), lid(9, 4), 0)
@@ -178,7 +178,7 @@ def test_a_snapshot_replaces_everything() -> None:
     assert log.stable_index == 9
 
 
-def test_a_snapshot_never_takes_the_log_back() -> None:
+def test_reset_at_or_below_the_commit_index_is_rejected() -> None:
     log = make(1, 1)
     log.commit_to(Index(2))
     with pytest.raises(AssertionError):
@@ -188,8 +188,8 @@ def test_a_snapshot_never_takes_the_log_back() -> None:
 # -- the disk ------------------------------------------------------------------------------------------
 
 
-def test_a_completion_counts_only_for_what_is_still_there() -> None:
-    """RC-5: the same index with the same term even, written twice; the first completion is void."""
+def test_completed_write_does_not_count_for_replaced_entries() -> None:
+    """RC-5: the same indexes are written three times, and only the last write makes them stable."""
     log = make(1)
     log.append_after(lid(1, 1), [command(2, 2), command(3, 2)])
     log.hand_out()
@@ -205,8 +205,8 @@ def test_a_completion_counts_only_for_what_is_still_there() -> None:
     assert log.stable_index == 3
 
 
-def test_only_what_is_stable_here_is_applied() -> None:
-    """RC-10: the store never leads the log."""
+def test_only_locally_stable_entries_are_applied() -> None:
+    """RC-10: the store is never ahead of the log."""
     log = make(1)
     log.append(command(2, 1))
     log.append(command(3, 1))
@@ -220,18 +220,18 @@ def test_only_what_is_stable_here_is_applied() -> None:
 
 
 class LogModel(RuleBasedStateMachine):
-    """``RaftLog`` beside a plain list, over everything that can befall it."""
+    """Compares ``RaftLog`` with a plain list under random operations."""
 
     def __init__(self) -> None:
         super().__init__()
         self.log = make()
         self.base = 0
         self.terms: list[int] = [0]
-        """Terms by index, the whole history; the base's is kept."""
+        """The term at each index, including compacted entries."""
         self.data: dict[int, Entry] = {}
         self.commit = self.applied = 0
         self.disk: list[int] = [0]
-        """Terms that the disk holds, and below the writes that are queued for it."""
+        """The term at each index on disk. ``queue`` holds the pending writes."""
         self.queue: deque[list[Entry]] = deque()
         self.version = 0
 
@@ -250,7 +250,7 @@ class LogModel(RuleBasedStateMachine):
         same=st.integers(0, 4),
     )
     def append_after(self, at: int, count: int, rise: int, same: int) -> None:
-        """A leader's request: some entries that the log holds, then some new ones."""
+        """Simulate an AppendEntries with some existing entries followed by new ones."""
         prev = min(max(at, self.commit), self.last)
         known = self.terms[prev + 1 : prev + 1 + same]
         old = [self.data[prev + 1 + i] for i in range(len(known))]
@@ -320,10 +320,10 @@ class LogModel(RuleBasedStateMachine):
         assert log.commit_index == self.commit
         assert log.applied_index == self.applied
         for index in range(log.stable_index, self.base, -1):
-            assert self.disk[index] == self.terms[index], "claims more than the disk holds"
+            assert self.disk[index] == self.terms[index], "a stable entry is not on disk"
         assert log.handed_index >= log.stable_index
         if not self.queue and log.handed_index == log.last_index:
-            assert log.stable_index == log.last_index, "all is written but not known to be"
+            assert log.stable_index == log.last_index, "written entries are not stable"
 
 
 LogModel.TestCase.settings = settings(stateful_step_count=40)

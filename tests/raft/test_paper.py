@@ -1,7 +1,7 @@
-"""The paper and the dissertation, claim by claim.
+"""Claims of the Raft paper and the dissertation, one test each.
 
-Raft §5 is Ongaro and Ousterhout, USENIX ATC 2014; the other numbers are Ongaro's dissertation,
-Stanford 2014. The docstrings say the claim in our words.
+Sections 5.x refer to Ongaro and Ousterhout, USENIX ATC 2014. The other numbers refer to Ongaro's
+dissertation, Stanford 2014. The docstrings quote or paraphrase the claims.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def terms(node: Node) -> list[int]:
 
 
 def become_leader(cluster: Cluster, number: int, *voters: int) -> Node:
-    """An election in which only ``voters`` hear the candidate, and nobody hears its entries yet."""
+    """Elect a node with the votes of ``voters`` only, and drop its first entries before they arrive."""
     node = cluster[number]
     cluster.cut([number, *voters])
     for voter in voters:
@@ -82,13 +82,14 @@ def test_5_2_a_leader_sends_periodic_heartbeats_to_all() -> None:
 
 
 def test_5_2_a_follower_that_hears_nothing_begins_an_election() -> None:
-    """It increments its current term, votes for itself and issues RequestVote RPCs in parallel. The
-    poll before it is the thesis's (§9.6).
+    """It increments its current term, votes for itself and issues RequestVote RPCs in parallel.
+
+    The preceding pre-vote comes from the thesis (§9.6).
     """
     cluster = Cluster(3)
     cluster.tick([1], 10)
-    polls = [m for m in cluster.network if isinstance(m, PreVote)]
-    assert [m.to for m in polls] == [nid(2), nid(3)]
+    pre_votes = [m for m in cluster.network if isinstance(m, PreVote)]
+    assert [m.to for m in pre_votes] == [nid(2), nid(3)]
     for message in list(cluster.network):
         cluster.network.remove(message)
         cluster.deliver(message)
@@ -134,7 +135,7 @@ def test_5_2_a_candidate_that_hears_a_leader_of_its_term_follows() -> None:
     assert (node.raw.role, node.raw.leader_id) == (Role.FOLLOWER, nid(2))
     node.core.become_candidate()
     node.raw.step(Heartbeat(nid(2), nid(1), Term(1), Index(0), 0))
-    assert node.raw.role is Role.CANDIDATE, "a smaller term is rejected and it continues"
+    assert node.raw.role is Role.CANDIDATE, "a leader with a lower term must be ignored"
 
 
 # -- Raft §5.3: log replication -----------------------------------------------------------------------------
@@ -189,9 +190,10 @@ FIGURE_7 = {
 
 
 @pytest.mark.parametrize("name", FIGURE_7)
-def test_5_3_figure_7_each_follower_is_brought_into_line(name: str) -> None:
-    """The leader handles inconsistencies by forcing the followers' logs to duplicate its own. Each in
-    at most two refusals: a term is skipped at a time, not an entry.
+def test_5_3_figure_7_each_follower_converges_to_the_leaders_log(name: str) -> None:
+    """The leader handles inconsistencies by forcing the followers' logs to duplicate its own.
+
+    Each follower needs at most two rejections, because the leader skips a whole term at a time.
     """
     leader_log = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6]
     cluster = Cluster(
@@ -199,13 +201,13 @@ def test_5_3_figure_7_each_follower_is_brought_into_line(name: str) -> None:
     )
     leader = become_leader(cluster, 1, 3)
     cluster.heal()
-    refusals = []
+    rejections = []
     cluster[2].said = lambda _n, m: (
-        refusals.append(m) if isinstance(m, AppendEntriesReply) and m.rejected else None  # type: ignore[func-returns-value]
+        rejections.append(m) if isinstance(m, AppendEntriesReply) and m.rejected else None  # type: ignore[func-returns-value]
     )
     cluster.run(4)
     assert terms(cluster[2]) == terms(leader) == [*leader_log, 8]
-    assert len(refusals) <= 2
+    assert len(rejections) <= 2
 
 
 def test_5_3_a_leader_never_overwrites_or_deletes_its_own_entries() -> None:
@@ -219,7 +221,7 @@ def test_5_3_a_leader_never_overwrites_or_deletes_its_own_entries() -> None:
 
 
 def test_5_4_1_a_candidate_without_all_committed_entries_cannot_win() -> None:
-    """Its log is compared by last term, then by length; a majority knows better."""
+    """Logs are compared by last term and then by length, and a majority has a newer one."""
     cluster = Cluster(5, logs={1: [1, 1], 2: [1, 1, 1], 3: [1, 1, 1], 4: [1, 1, 1], 5: [1, 1]})
     cluster[1].raw.campaign()
     cluster.settle()
@@ -293,7 +295,8 @@ def test_5_5_requests_are_idempotent() -> None:
     assert node.disk.entries == written
 
 
-# -- figure 2, line by line where it is not above ------------------------------------------------------------
+# -- remaining rules of figure 2
+# -----------------------------------------------------------------------------
 
 
 def test_figure_2_next_index_begins_after_the_leaders_log() -> None:
@@ -324,13 +327,13 @@ def test_3_8_a_vote_survives_a_restart() -> None:
     assert [m.granted for m in cluster[3].handle() if isinstance(m, VoteReply)] == [False]
 
 
-def test_3_10_transfer_stops_proposals_catches_up_and_tells_the_target() -> None:
+def test_3_10_transfer_catches_the_target_up_before_timeout_now() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
     cluster.propose(1, "x")
     leader.raw.transfer_leadership(nid(3))
-    assert not [m for m in leader.handle() if isinstance(m, TimeoutNow)], "it lags"
+    assert not [m for m in leader.handle() if isinstance(m, TimeoutNow)], "the target still lags"
     assert leader.raw.is_transferring
     cluster.heal()
     cluster.run(2)
@@ -338,7 +341,7 @@ def test_3_10_transfer_stops_proposals_catches_up_and_tells_the_target() -> None
     assert cluster.raw(3).term == 2
 
 
-def test_3_10_transfer_is_given_up_after_an_election_timeout() -> None:
+def test_3_10_transfer_is_aborted_after_an_election_timeout() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
@@ -371,22 +374,24 @@ def test_4_2_3_a_removed_server_does_not_disrupt() -> None:
 
 
 def test_the_2015_membership_bug_cannot_happen() -> None:
-    """Ongaro, raft-dev, 10 July 2015: two leaders each append a change to the same old membership of
-    four; without a committed entry of the own term first, {S1,S2,S3} and {S1,S2,S3,S4,S5} would have
-    majorities that do not overlap, and committed entries could be lost (RC-43).
+    """A leader changes the membership only after committing an entry of its own term (RC-43).
+
+    Ongaro, raft-dev, 10 July 2015: otherwise two leaders could each change the same membership of four.
+    The resulting memberships of three and five have disjoint majorities, so committed entries could be
+    lost.
     """
     cluster = Cluster(4)
     for number in (1, 2, 3, 4):
         cluster[number].core.elapsed = 10
     first = cluster.elect(1)
     cluster.isolate(1)
-    # S1 adds S5, and reaches nobody with it.
+    # S1 adds S5, but the entry reaches no other node.
     cluster.boot(nid(5), Disk())
     first.raw.propose_membership(first.raw.membership.with_learner(member_five := _member(5)))
     cluster.pump(first)
     cluster.network.clear()
     assert member_five in first.raw.membership.members
-    # S2 leads by the votes of S3 and S4, and removes one of the four: this commits.
+    # S2 is elected by S3 and S4. It can remove S1 only after its no-op is committed.
     second = become_leader(cluster, 2, 3, 4)
     with pytest.raises(MembershipRefused):
         second.raw.propose_membership(second.raw.membership.without(nid(1)))
@@ -395,7 +400,7 @@ def test_the_2015_membership_bug_cannot_happen() -> None:
     second.raw.propose_membership(second.raw.membership.without(nid(1)))
     cluster.settle()
     assert second.raw.log.commit_index == second.raw.log.membership_index
-    # S1 comes back: its change is older than what is committed, so nobody elects it.
+    # S1 returns. Its log lacks committed entries, so it cannot be elected.
     cluster.heal()
     first.core.become_follower(first.raw.term, None)
     for node in cluster.nodes.values():
@@ -422,7 +427,7 @@ def test_6_2_a_leader_without_a_quorum_steps_down() -> None:
 
 
 def test_6_4_the_steps_of_a_read() -> None:
-    """1. a committed entry of the term. 2. the commit index. 3. a round of heartbeats. 4. applied."""
+    """The leader commits an entry of its term, records the commit index, confirms a round and applies."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     assert leader.raw.has_term_commit
@@ -447,7 +452,7 @@ def test_9_6_pre_vote_a_partitioned_server_does_not_depose_the_leader() -> None:
     assert (leader.raw.role, leader.raw.term) == (Role.LEADER, 1)
 
 
-def test_10_2_1_entries_leave_in_parallel_with_the_leaders_own_write() -> None:
+def test_10_2_1_entries_are_sent_in_parallel_with_the_leaders_own_write() -> None:
     """The leader may even commit an entry before it has been written to its own disk, if a majority of
     followers have written it to their disks.
     """
@@ -471,7 +476,7 @@ def test_10_2_2_requests_are_pipelined() -> None:
 
 
 def test_a_committed_entry_is_opaque_and_unchanged() -> None:
-    """State machine safety begins here: the bytes that were proposed are the bytes that are applied."""
+    """The applied bytes are exactly the proposed bytes."""
     cluster = Cluster(3)
     cluster.elect(1)
     data = bytes(range(256))

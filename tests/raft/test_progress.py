@@ -1,4 +1,4 @@
-"""What a leader may send to one follower (RC-26, RC-68)."""
+"""The leader's flow control for one follower (RC-26, RC-68)."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ def replicating(match: int, *sent: int) -> Progress:
 
 
 def test_a_new_follower_is_probed_with_one_message() -> None:
-    """Its position is not known; a window of guesses would be thrown away."""
+    """Its position is unknown, so pipelined messages would be wasted."""
     progress = Progress(Index(5), 0)
     assert progress.state is ProgressState.PROBE
     assert not progress.is_paused(BIG, BIG)
     progress.sent(Index(9), 100, 5, 0)
     assert progress.is_paused(BIG, BIG)
-    assert progress.next_index == 5, "a probe does not move on by itself"
+    assert progress.next_index == 5, "a probe must not advance next_index"
 
 
-def test_replicating_is_bounded_in_messages_and_in_bytes() -> None:
+def test_inflight_window_is_limited_in_messages_and_bytes() -> None:
     """RC-68: a slow follower costs constant memory."""
     progress = replicating(3, 4, 5)
     assert progress.next_index == 6
@@ -45,37 +45,37 @@ def test_an_acknowledgement_frees_the_window_up_to_its_index() -> None:
     assert progress.acknowledged(Index(6))
     assert (progress.match_index, progress.inflight_bytes) == (6, 10)
     assert list(progress.inflight) == [(8, 10)]
-    assert not progress.acknowledged(Index(5)), "old news"
+    assert not progress.acknowledged(Index(5)), "the acknowledgement is stale"
     assert progress.match_index == 6
 
 
-def test_an_empty_message_takes_no_room() -> None:
+def test_empty_message_does_not_use_the_window() -> None:
     progress = replicating(3)
     progress.sent(Index(3), 0, 0, 0)
     assert not progress.inflight
     assert progress.next_index == 4
 
 
-def test_nothing_is_sent_while_a_snapshot_is_on_its_way() -> None:
+def test_entries_are_paused_during_a_snapshot() -> None:
     progress = replicating(3, 4)
     progress.become_snapshot(Index(9))
     assert progress.is_paused(BIG, BIG)
     assert not progress.inflight
     progress.become_probe()
-    assert progress.next_index == 10, "it holds at least what the snapshot held"
+    assert progress.next_index == 10, "probing must resume after the snapshot"
 
 
-def test_a_refusal_while_replicating_probes_again_from_what_is_known() -> None:
+def test_rejection_while_replicating_probes_from_the_match_index() -> None:
     progress = replicating(3, 4, 6)
-    assert not progress.refused(Index(3), Index(1)), "it holds 3: this is an old refusal"
+    assert not progress.refused(Index(3), Index(1)), "3 is acknowledged, so this is stale"
     assert progress.refused(Index(6), Index(5))
     assert progress.state is ProgressState.PROBE
     assert progress.next_index == 4
     assert not progress.inflight
-    assert not progress.refused(Index(6), Index(5)), "the same refusal, doubled"
+    assert not progress.refused(Index(6), Index(5)), "a duplicated rejection is stale"
 
 
-def test_next_never_drops_to_what_is_held() -> None:
+def test_next_index_stays_above_the_match_index() -> None:
     """RC-26."""
     progress = Progress(Index(20), 0)
     progress.acknowledged(Index(10))
@@ -84,7 +84,7 @@ def test_next_never_drops_to_what_is_held() -> None:
     assert progress.next_index == 11
 
 
-def test_a_refusal_of_another_question_is_ignored_while_probing() -> None:
+def test_rejection_of_another_probe_is_ignored() -> None:
     progress = Progress(Index(20), 0)
     assert not progress.refused(Index(12), Index(3))
     assert progress.refused(Index(19), Index(15))
@@ -92,8 +92,8 @@ def test_a_refusal_of_another_question_is_ignored_while_probing() -> None:
     assert not progress.refused(Index(19), Index(8))
 
 
-def test_a_hint_never_raises_next() -> None:
-    """A confused hint must not skip entries that the follower lacks."""
+def test_hint_never_increases_next_index() -> None:
+    """A wrong hint must not skip entries that the follower lacks."""
     progress = Progress(Index(20), 0)
     progress.refused(Index(19), Index(50))
     assert progress.next_index == 19
@@ -108,7 +108,7 @@ def test_a_probe_is_repeated_once_per_interval() -> None:
     assert not progress.probe_sent
 
 
-def test_credit_is_no_answer() -> None:
+def test_initial_grace_period_does_not_count_as_a_response() -> None:
     """RC-45."""
     progress = Progress(Index(5), 3)
     assert (progress.heard_tick, progress.answered) == (3, False)
@@ -117,7 +117,7 @@ def test_credit_is_no_answer() -> None:
 
 
 class ProgressModel(RuleBasedStateMachine):
-    """Whatever is said in whatever order: the bookkeeping stays sound."""
+    """Checks that ``Progress`` stays consistent under any order of events."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,11 +1,11 @@
-"""Arithmetic of majorities, against the slow and obvious."""
+"""Majority arithmetic, compared with brute force."""
 
 from __future__ import annotations
 
 from itertools import combinations
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from kvnode.raft.quorum import VoteResult, has_majority, majority, majority_index, vote_result
@@ -14,7 +14,7 @@ from kvnode.raft.types import Index, NodeId
 NODES = [NodeId(f"n{i}") for i in range(1, 8)]
 voter_sets = st.sets(st.sampled_from(NODES), min_size=1).map(frozenset)
 indexes = st.dictionaries(st.sampled_from(NODES), st.integers(0, 20).map(Index))
-polls = st.dictionaries(st.sampled_from(NODES), st.booleans())
+ballots = st.dictionaries(st.sampled_from(NODES), st.booleans())
 
 
 def majorities(voters: frozenset[NodeId]) -> list[frozenset[NodeId]]:
@@ -30,11 +30,11 @@ def majorities(voters: frozenset[NodeId]) -> list[frozenset[NodeId]]:
     ("count", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)]
 )
 def test_a_majority_is_more_than_half(count: int, needed: int) -> None:
-    """Raftos computed half for even sizes; two halves could then both commit."""
+    """With exactly half, two disjoint halves could both commit."""
     assert majority(count) == needed
 
 
-def test_no_voters_have_no_majority() -> None:
+def test_empty_voter_set_has_no_majority() -> None:
     with pytest.raises(AssertionError):
         majority(0)
 
@@ -43,16 +43,16 @@ def test_no_voters_have_no_majority() -> None:
 def test_majority_index_is_the_highest_that_some_majority_holds(
     voters: frozenset[NodeId], held: dict[NodeId, Index]
 ) -> None:
-    """Raft §5.3: an entry is stored on a majority. Those who are no voters do not count."""
+    """Raft §5.3: an entry must be stored on a majority. Non-voters do not count."""
     expected = max(min(held.get(voter, 0) for voter in some) for some in majorities(voters))
     assert majority_index(voters, held) == expected
 
 
-@given(voter_sets, polls)
-def test_a_poll_is_won_by_a_majority_and_lost_when_none_can_be_reached(
+@given(voter_sets, ballots)
+def test_election_is_won_by_a_majority_and_lost_when_none_is_possible(
     voters: frozenset[NodeId], votes: dict[NodeId, bool]
 ) -> None:
-    """Raft §5.2, by trying every way in which the open votes may still turn out."""
+    """Raft §5.2, checked against every possible outcome of the missing votes."""
     can_win = any(all(votes.get(v, True) for v in some) for some in majorities(voters))
     has_won = any(all(votes.get(v, False) for v in some) for some in majorities(voters))
     expected = VoteResult.WON if has_won else VoteResult.PENDING if can_win else VoteResult.LOST
@@ -70,10 +70,17 @@ def test_has_majority_counts_voters_only(
 def test_majorities_of_memberships_that_differ_by_one_voter_overlap(
     voters: frozenset[NodeId], changed: NodeId
 ) -> None:
-    """Thesis §4.1, figure 4.3: why one at a time needs no joint consensus."""
-    other = voters ^ {changed}
-    if other:
-        assert all(a & b for a in majorities(voters) for b in majorities(other))
+    """Thesis §4.1, figure 4.3: single-voter changes need no joint consensus.
+
+    However the nodes are split, one side cannot be a quorum of the old voters while the other side is a
+    quorum of the new ones.
+    """
+    new = voters ^ {changed}
+    assume(new)
+    nodes = voters | new
+    for size in range(len(nodes) + 1):
+        for side in map(frozenset, combinations(sorted(nodes), size)):
+            assert not (has_majority(voters, side) and has_majority(new, nodes - side))
 
 
 @pytest.mark.parametrize(
@@ -90,7 +97,7 @@ def test_majorities_of_memberships_that_differ_by_one_voter_overlap(
     ],
 )
 def test_commit_table(held: dict[str, int], expected: int) -> None:
-    """Cases in the manner of etcd raft's quorum tables, of three or four voters."""
+    """Examples with three or four voters, in the style of etcd's quorum tests."""
     count = 4 if "n4" in held else 3
     given_indexes = {NodeId(node): Index(index) for node, index in held.items()}
     assert majority_index(frozenset(NODES[:count]), given_indexes) == expected

@@ -1,6 +1,6 @@
-"""Random faults against a few cores; the paper's properties are checked after every step.
+"""Injects random faults into a small cluster and checks the paper's safety properties after every step.
 
-One seed decides everything. ``KVNODE_RAFT_FUZZ=first:count`` runs other seeds of the slow variant.
+The seed determines the whole run. ``KVNODE_RAFT_FUZZ=first:count`` selects the seeds of the slow test.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def term_on_disk(disk: Disk, index: int) -> int | None:
 
 
 class Properties:
-    """Watches a whole cluster (Raft fig. 3, RC-1 to RC-4, RC-10, RC-25, RC-30)."""
+    """Checks the invariants of a whole cluster (Raft fig. 3, RC-1 to RC-4, RC-10, RC-25, RC-30)."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, NodeId] = {}
@@ -47,23 +47,25 @@ class Properties:
         self.committed: dict[int, Entry] = {}
         self.commit_terms: dict[int, int] = {}
         self.frontier = 0
-        self.lives: dict[NodeId, tuple[int, int, int]] = {}
+        self.last_seen: dict[NodeId, tuple[int, int, int]] = {}
         self.leading: dict[NodeId, tuple[int, int]] = {}
-        self.reads_answered = 0
+        self.reads_served = 0
 
-    # -- what is said ---------------------------------------------------------------------------
+    # -- messages and Ready batches -------------------------------------------------------------
 
     def said(self, node: Node, message: Message) -> None:
-        granted_poll = isinstance(message, PreVoteReply) and message.granted
-        if not isinstance(message, PreVote) and not granted_poll:
-            assert message.term <= node.disk.hard_state.term, f"term said before saved: {message}"
+        granted_pre_vote = isinstance(message, PreVoteReply) and message.granted
+        if not isinstance(message, PreVote) and not granted_pre_vote:
+            assert message.term <= node.disk.hard_state.term, f"term sent before saved: {message}"
         match message:
             case VoteReply(granted=True):
                 self._voted(node, message.term, message.to)
             case Vote():
                 self._voted(node, message.term, node.id)
             case AppendEntriesReply(rejected=False):
-                assert message.match_index <= node.disk.last_index, f"acknowledged air: {message}"
+                assert message.match_index <= node.disk.last_index, (
+                    f"acknowledged too early: {message}"
+                )
             case AppendEntries():
                 assert self.leaders[message.term] == node.id
                 for entry in message.entries:
@@ -72,7 +74,7 @@ class Properties:
                 pass
 
     def _voted(self, node: Node, term: int, choice: NodeId) -> None:
-        assert node.disk.hard_state == (term, choice), "a vote said before saved (RC-2)"
+        assert node.disk.hard_state == (term, choice), "vote sent before saved (RC-2)"
         assert self.votes.setdefault((node.id, term), choice) == choice, "a second vote"
 
     def handed(self, node: Node, ready: Ready) -> None:
@@ -92,18 +94,18 @@ class Properties:
             for asked in state.reads:
                 assert isinstance(asked, int)
                 assert state.index >= asked, f"a read at {state.index} missed {asked}"
-                self.reads_answered += 1
+                self.reads_served += 1
 
-    # -- what is -----------------------------------------------------------------------------------
+    # -- node state --------------------------------------------------------------------------------
 
     def check(self, cluster: Cluster, node: Node) -> None:
-        """After each step of a node."""
+        """Check a node's invariants after each of its steps."""
         raw, log = node.raw, node.raw.log
-        term, commit, applied = self.lives.get(node.id, (0, 0, 0))
+        term, commit, applied = self.last_seen.get(node.id, (0, 0, 0))
         assert raw.term >= term
         assert log.commit_index >= commit
         assert log.applied_index >= applied
-        self.lives[node.id] = (raw.term, log.commit_index, log.applied_index)
+        self.last_seen[node.id] = (raw.term, log.commit_index, log.applied_index)
         self._check_log(node)
         for index in range(max(commit, log.base.index) + 1, log.commit_index + 1):
             entry = log.slice(Index(index), Index(index + 1), 1)[0]
@@ -146,13 +148,15 @@ class Properties:
             held = term_on_disk(other.disk, progress.match_index)
             if other.disk.hard_state.term <= raw.term and held is not None:
                 mine = log.term_at(progress.match_index)
-                assert mine in {held, None}, "match_index names another entry"
+                assert mine in {held, None}, "match_index refers to a different entry"
             if other.disk.hard_state.term <= raw.term:
-                assert progress.match_index <= other.disk.last_index, "match_index names air"
+                assert progress.match_index <= other.disk.last_index, (
+                    "match_index is beyond the log"
+                )
 
 
 class Fuzz:
-    """One seed: a cluster, its weather, and what befalls it."""
+    """One fuzz run: a cluster and the faults drawn from one seed."""
 
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(f"raft-{seed}")
@@ -163,7 +167,7 @@ class Fuzz:
             election_ticks=rng.choice((3, 6, 10)),
             heartbeat_ticks=rng.choice((1, 2)),
             append_bytes_max=rng.choice((1, 150, 1000)),
-            # By a generator of its own; few entries bring snapshots after few losses.
+            # Drawn from a separate generator. A small limit leads to snapshots after few losses.
             append_entries_max=random.Random(f"entries-{seed}").choice((1, 3, 8192)),
             inflight_messages_max=rng.choice((1, 2, 8)),
             inflight_bytes_max=rng.choice((100, 2000)),
@@ -186,8 +190,8 @@ class Fuzz:
             "compact": rng.choice((0, 1, 3)),
             "transfer": rng.choice((0, 0, 0.5)),
             "member": rng.choice((0, 0, 0.4, 1)),
-            "weather": rng.choice((0.1, 0.3, 0.6)),
-            "coup": rng.choice((0, 0.2, 0.8)),
+            "partition": rng.choice((0.1, 0.3, 0.6)),
+            "depose": rng.choice((0, 0.2, 0.8)),
             "unreachable": rng.choice((0, 0.3)),
         }
         self.count = 0
@@ -217,10 +221,10 @@ class Fuzz:
             if what in {"deliver", "drop", "double"}:
                 for _ in range(self.rng.choice((1, 1, 6)) if what == "deliver" else 1):
                     self._network(what)
-            elif what == "weather":
-                self._weather()
-            elif what == "coup":
-                self._coup()
+            elif what == "partition":
+                self._partition()
+            elif what == "depose":
+                self._depose()
             elif what == "tick":
                 self._tick()
             else:
@@ -231,13 +235,13 @@ class Fuzz:
                     getattr(self, "_" + what)(node)
                     self._after(node)
 
-    # -- what befalls it -------------------------------------------------------------------------
+    # -- faults and actions ----------------------------------------------------------------------
 
     def _network(self, what: str) -> None:
         network = self.cluster.network
         if not network:
             if what == "deliver":
-                self._tick()  # nothing under way: let time pass
+                self._tick()  # no messages in flight, so advance time
             return
         at = 0 if self.rng.random() < self.fifo else self.rng.randrange(len(network))
         message = network[at] if what == "double" else network.pop(at)
@@ -252,13 +256,13 @@ class Fuzz:
             self._lose(network.pop(0))
 
     def _lose(self, message: Message) -> None:
-        """A lost stream is always noticed by its sender; anything else just vanishes."""
+        """Drop a message. The sender notices a lost snapshot stream, but no other loss."""
         sender = self.cluster.nodes[message.sender]
         if isinstance(message, InstallSnapshot) and sender.up:
             sender.raw.report_snapshot(message.to, None)
             self._after(sender)
 
-    def _weather(self) -> None:
+    def _partition(self) -> None:
         ids: list[NodeId] = sorted(self.cluster.nodes)
         cuts = self.cluster.cuts
         match self.rng.choice(("heal",) * 6 + ("one way", "halves", "alone", "bridge")):
@@ -276,8 +280,8 @@ class Fuzz:
                 bridge = self.rng.choice(ids)
                 self.cluster.cut([*half, bridge], [n for n in ids if n not in half] + [bridge])
 
-    def _coup(self) -> None:
-        """A leader loses touch, often without noticing, and the others run out of patience."""
+    def _depose(self) -> None:
+        """Expire the followers' election timers, and isolate the leader half of the time."""
         leader = self.cluster.leader
         if leader is None:
             return
@@ -317,7 +321,7 @@ class Fuzz:
     def _restart(self, node: Node) -> None:
         applied = max(node.disk.base.index, min(node.store_durable, node.disk.last_index))
         self.cluster.restart(node.id, self.rng.randint(node.disk.base.index, applied))
-        self.properties.lives[node.id] = (node.disk.hard_state.term, 0, 0)
+        self.properties.last_seen[node.id] = (node.disk.hard_state.term, 0, 0)
         self.properties.leading.pop(node.id, None)
         self._after(node)
 
@@ -358,7 +362,7 @@ class Fuzz:
     # -- liveness ----------------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """A majority healed, the rest dead: a leader appears, commits, and everybody follows."""
+        """Heal the network, possibly crash a minority, and check that the cluster makes progress."""
         cluster = self.cluster
         cluster.heal()
         for node in cluster.nodes.values():
@@ -377,7 +381,7 @@ class Fuzz:
         raise AssertionError(f"no progress: {[n.raw.describe() for n in cluster.nodes.values()]}")
 
     def _kill_a_minority(self) -> None:
-        """Any minority of every membership that somebody may still believe in."""
+        """Possibly crash nodes that are a minority in every membership that any node may still use."""
         nodes = self.cluster.nodes.values()
         views = {n.raw.membership for n in nodes} | {
             n.raw.log.membership_at(n.raw.log.commit_index) for n in nodes
@@ -405,14 +409,14 @@ class Fuzz:
             at = leader.raw.propose([b"the end"])
         except (NotLeader, Overloaded):
             return False
-        before = self.properties.reads_answered
+        before = self.properties.reads_served
         leader.raw.read_index(self.properties.frontier)
         self._run_quietly(6)
         alive = [
             n for n in self.cluster.nodes.values() if n.up and n.id in leader.raw.membership.nodes()
         ]
         return (
-            self.properties.reads_answered > before
+            self.properties.reads_served > before
             and all(n.raw.log.applied_index >= at.index for n in alive)
             and not any(n.raw.read_load for n in alive)
         )
@@ -433,12 +437,12 @@ def run(seed: int, steps: int) -> Fuzz:
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 30))]
 )
 def test_properties_hold_under_random_faults(seed: int) -> None:
-    """Raft fig. 3: always true, whatever the weather; and in good weather there is progress."""
+    """Raft fig. 3: safety holds under all faults, and the cluster makes progress once they end."""
     run(seed, 2000)
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
-    """Else a failing seed would prove nothing."""
+    """Otherwise a failing seed could not be reproduced."""
     first, second = run(5, 600), run(5, 600)
     assert first.properties.entries == second.properties.entries
     assert first.properties.votes == second.properties.votes

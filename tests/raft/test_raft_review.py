@@ -1,4 +1,4 @@
-"""Corner cases found by reading the core as an adversary would. One law each."""
+"""Corner cases of the Raft core, one property per test."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.raft.cluster import Cluster, command, lid, log_of, member, membership
 
 
 def test_removing_the_last_other_voter_releases_the_open_read_round() -> None:
-    """Nobody is left to answer the round, so the change itself must confirm it (RC-30)."""
+    """No other voter is left to respond, so the change itself must confirm the round (RC-30)."""
     cluster = Cluster(2)
     leader = cluster.elect(1)
     cluster.isolate(2)
@@ -36,8 +36,8 @@ def test_removing_the_last_other_voter_releases_the_open_read_round() -> None:
     assert [state.reads for state in leader.reads] == [["r"], ["s"]]
 
 
-def test_a_voter_that_never_answered_this_leader_does_not_count_as_reachable() -> None:
-    """RC-45: a new leader gives everybody time, but must not remove the last live voter on credit."""
+def test_voter_that_never_responded_does_not_count_for_a_membership_change() -> None:
+    """RC-45: a new leader's grace period must not let it remove the only other live voter."""
     cluster = Cluster(3)
     cluster.isolate(3)
     leader = cluster.elect(1)
@@ -46,8 +46,8 @@ def test_a_voter_that_never_answered_this_leader_does_not_count_as_reachable() -
         leader.raw.propose_membership(leader.raw.membership.without(nid(2)))
 
 
-def test_a_new_learner_that_never_answered_cannot_be_promoted() -> None:
-    """RC-45: of two voters, one would be a node that nobody has ever heard."""
+def test_learner_that_never_responded_cannot_be_promoted() -> None:
+    """RC-45: one of the two voters would be a node that has never responded."""
     cluster = Cluster(1)
     leader = cluster.elect(1)
     leader.raw.propose_membership(leader.raw.membership.with_learner(member(nid(2))))
@@ -56,8 +56,8 @@ def test_a_new_learner_that_never_answered_cannot_be_promoted() -> None:
         leader.raw.propose_membership(leader.raw.membership.with_voter(nid(2)))
 
 
-def test_a_restored_log_is_acknowledged_only_after_the_disk_took_the_reset() -> None:
-    """RC-3, RC-37: also a late duplicate from below the snapshot must not let the answer out."""
+def test_snapshot_is_acknowledged_only_after_the_log_reset_is_durable() -> None:
+    """RC-3, RC-37: a late duplicate from before the snapshot must not release the response either."""
     cluster = Cluster(3)
     node = cluster[2]
     node.syncs = False
@@ -83,7 +83,7 @@ def _write_all(node):  # type: ignore[no-untyped-def]
 
 
 def test_read_rounds_do_not_resend_the_probe_each_time() -> None:
-    """A follower that is being probed gets its megabyte once per heartbeat interval, not per read."""
+    """A probe, which can carry a megabyte, is repeated once per heartbeat interval rather than per read."""
     cluster = Cluster(3, heartbeat_ticks=3)
     leader = cluster.elect(1)
     cluster.settle()
@@ -99,7 +99,7 @@ def test_read_rounds_do_not_resend_the_probe_each_time() -> None:
         leader.raw.step(HeartbeatReply(nid(3), nid(1), leader.raw.term, leader.core.read_round))
         again += [m for m in leader.handle() if isinstance(m, AppendEntries) and m.to == nid(3)]
     assert not again
-    # A lost probe is still repeated: at the latest an interval later.
+    # A lost probe is still repeated within one interval.
     for _ in range(6):
         leader.raw.tick()
         leader.handle()
@@ -108,8 +108,8 @@ def test_read_rounds_do_not_resend_the_probe_each_time() -> None:
     assert 1 <= len(again) <= 3
 
 
-def test_a_refusal_of_what_a_follower_is_known_to_hold_is_stale_while_probing_too() -> None:
-    """RC-26: else leader and a late duplicate play ping-pong at the speed of the network."""
+def test_rejection_at_or_below_the_match_index_is_ignored_while_probing() -> None:
+    """RC-26: otherwise a late duplicate would start an endless exchange of probes and rejections."""
     progress = Progress(Index(11), 0)
     progress.acknowledged(Index(10))
     progress.become_probe()
@@ -119,8 +119,8 @@ def test_a_refusal_of_what_a_follower_is_known_to_hold_is_stale_while_probing_to
     assert progress.probe_sent
 
 
-def test_a_hint_from_before_the_log_asks_for_a_snapshot_at_once() -> None:
-    """No position that is still in the log can match, so do not try any."""
+def test_hint_below_the_base_triggers_a_snapshot_immediately() -> None:
+    """No retained position can match, so further probes are pointless."""
     cluster = Cluster(3)
     cluster.isolate(3)
     leader = cluster.elect(1)
@@ -143,7 +143,7 @@ def test_a_hint_from_before_the_log_asks_for_a_snapshot_at_once() -> None:
 
 
 def _steps(function) -> int:  # type: ignore[no-untyped-def]
-    """Number of lines executed: a clock that no busy machine can disturb."""
+    """Count the lines that ``function`` executes. Unlike time, this does not depend on machine load."""
     count = 0
 
     def trace(_frame, _event, _argument):  # type: ignore[no-untyped-def]
@@ -160,16 +160,16 @@ def _steps(function) -> int:  # type: ignore[no-untyped-def]
     return count
 
 
-def test_searching_a_conflict_does_not_walk_the_log() -> None:
-    """Terms never fall along a log, so the position can be bisected."""
+def test_find_conflict_does_not_scan_the_log() -> None:
+    """Terms never decrease along a log, which permits a binary search."""
     log = RaftLog(lid(0, 0), membership([1]), log_of(*[1] * 10, *[2] * 50_000))
     found = []
     assert _steps(lambda: found.append(log.find_conflict(Index(50_000), Term(1)))) < 500
     assert found == [lid(10, 1)]
 
 
-def test_a_slice_costs_what_it_returns_and_not_what_follows() -> None:
-    """A follower far behind is caught up in many messages; each must be cheap."""
+def test_slice_copies_only_the_entries_that_it_returns() -> None:
+    """A lagging follower catches up through many messages, so each must be cheap."""
 
     class Counting(list):  # type: ignore[type-arg]
         copied = 0
@@ -187,8 +187,8 @@ def test_a_slice_costs_what_it_returns_and_not_what_follows() -> None:
     assert Counting.copied < 2 * len(part) + 10
 
 
-def test_a_stalled_full_window_ends_although_its_entries_are_compacted() -> None:
-    """Everything under way was lost, the window is full, and the leader compacted past it."""
+def test_full_window_recovers_after_its_entries_are_lost_and_compacted() -> None:
+    """All entries in flight were lost, the window is full, and the leader has compacted past them."""
     cluster = Cluster(3, inflight_messages_max=2)
     leader = cluster.elect(1)
     cluster.isolate(3)
@@ -203,7 +203,7 @@ def test_a_stalled_full_window_ends_although_its_entries_are_compacted() -> None
 
 
 def test_a_follower_that_restarts_is_caught_up_again() -> None:
-    """What was under way to its former life is lost; nobody reports it (RC-27)."""
+    """The messages sent before the restart are lost, and the loss is not reported (RC-27)."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
@@ -215,8 +215,8 @@ def test_a_follower_that_restarts_is_caught_up_again() -> None:
     assert cluster.raw(3).log.last == leader.raw.log.last
 
 
-def test_a_lost_snapshot_is_sent_again_after_a_sign_of_life() -> None:
-    """The driver reports that the stream broke; the next heartbeat reply starts another (RC-68)."""
+def test_lost_snapshot_is_resent_after_a_heartbeat_response() -> None:
+    """The driver reports the broken stream, and the next heartbeat response starts another (RC-68)."""
     cluster = without_n3(5)
     leader = cluster[1]
     cluster.compact(1, 4)
@@ -230,8 +230,8 @@ def test_a_lost_snapshot_is_sent_again_after_a_sign_of_life() -> None:
     assert leader.raw.role is Role.LEADER
 
 
-def test_the_write_of_an_earlier_term_does_not_count_the_own_vote() -> None:
-    """RC-2: two writes are with the disk; only the second holds the vote."""
+def test_write_of_an_earlier_term_does_not_make_the_own_vote_count() -> None:
+    """RC-2: two writes are pending, and only the second contains the vote."""
     cluster = Cluster(3)
     node = cluster[2]
     node.syncs = False
@@ -245,8 +245,8 @@ def test_the_write_of_an_earlier_term_does_not_count_the_own_vote() -> None:
     assert node.core.votes[nid(2)]
 
 
-def test_a_transfer_ends_with_the_leadership() -> None:
-    """Elected again, the node must not refuse proposals for a transfer of long ago."""
+def test_transfer_is_cleared_when_the_leader_steps_down() -> None:
+    """A reelected leader must not reject proposals because of an old transfer."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
@@ -257,8 +257,8 @@ def test_a_transfer_ends_with_the_leadership() -> None:
     cluster.propose(1, "x")
 
 
-def test_writes_from_before_a_snapshot_prove_nothing_after_it() -> None:
-    """RC-5: the log shrank to a snapshot below what was being written."""
+def test_write_started_before_a_snapshot_does_not_count_after_it() -> None:
+    """RC-5: the log was reset to a snapshot below the entries that were being written."""
     log = RaftLog(lid(0, 0), membership([1]), log_of(1))
     log.append_after(lid(1, 1), [command(index, 1) for index in range(2, 21)])
     log.hand_out()
@@ -271,8 +271,8 @@ def test_writes_from_before_a_snapshot_prove_nothing_after_it() -> None:
     assert log.stable_index == 18
 
 
-def test_a_round_is_not_begun_while_one_is_open_whatever_else_is_to_do() -> None:
-    """Else each proposal of a busy leader would start a heartbeat round of its own."""
+def test_proposals_do_not_start_a_round_while_one_is_open() -> None:
+    """Otherwise every proposal on a busy leader would start its own heartbeat round."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     for number in range(5):
@@ -282,8 +282,8 @@ def test_a_round_is_not_begun_while_one_is_open_whatever_else_is_to_do() -> None
     assert leader.core.read_round == 1
 
 
-def test_a_candidates_clock_begins_when_its_requests_leave() -> None:
-    """Two saves, its own and the voters', may together take longer than the time-out."""
+def test_candidate_timer_starts_when_its_requests_are_sent() -> None:
+    """The candidate's sync and the voters' syncs can together take longer than the election timeout."""
     cluster = Cluster(3)
     waiting: dict[str, list[int]] = {node: [] for node in cluster.nodes}
     for node in cluster.nodes.values():
@@ -302,8 +302,8 @@ def test_a_candidates_clock_begins_when_its_requests_leave() -> None:
     assert cluster.leader.raw.log.commit_index > 0
 
 
-def test_a_hung_disk_gathers_no_polls() -> None:
-    """RC-67: what cannot be said is not said again and again."""
+def test_hung_disk_does_not_accumulate_pre_votes() -> None:
+    """RC-67: a node that cannot send its pre-votes must not keep queuing new ones."""
     cluster = Cluster(3)
     node = cluster[1]
     node.syncs = False

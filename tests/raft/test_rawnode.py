@@ -1,4 +1,4 @@
-"""The door: what goes in, what comes out, in which order."""
+"""The ``RawNode`` interface: its inputs, its outputs and their order."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvnode.raft.types import ZERO, HardState, Index, Role, Term
 from tests.raft.cluster import Cluster, FixedDraw, command, lid, membership, nid
 
 
-def wake(**over: object) -> RawNode:
+def load(**over: object) -> RawNode:
     values: dict[str, object] = {
         "hard_state": HardState(Term(2), None),
         "base": lid(3, 1),
@@ -23,13 +23,13 @@ def wake(**over: object) -> RawNode:
     return RawNode(RaftConfig(node_id=nid(1)), **{**values, **over})  # type: ignore[arg-type]
 
 
-def test_a_node_wakes_up_with_what_its_disk_holds() -> None:
-    """RC-6: what was applied had been committed."""
-    raw = wake()
+def test_node_starts_with_the_state_from_disk() -> None:
+    """RC-6: applied entries count as committed."""
+    raw = load()
     assert (raw.term, raw.vote, raw.role, raw.leader_id) == (2, None, Role.FOLLOWER, None)
     assert (raw.log.base, raw.log.last) == (lid(3, 1), lid(5, 2))
     assert raw.log.commit_index == raw.log.applied_index == 4
-    assert not raw.has_ready(), "waking up is nothing to save"
+    assert not raw.has_ready(), "starting must not produce any work"
     assert raw.describe()["last"] == "5@2"
 
 
@@ -43,13 +43,13 @@ def test_a_node_wakes_up_with_what_its_disk_holds() -> None:
     ],
     ids=["store behind the base", "store ahead of the log", "term behind the log", "gap"],
 )
-def test_pieces_that_do_not_fit_are_not_woken(over: dict[str, object]) -> None:
-    """Something on the disk was lost: stop instead of guessing (RC-73, RC-75)."""
+def test_inconsistent_state_from_disk_is_rejected(over: dict[str, object]) -> None:
+    """Data on disk was lost, so the node stops instead of guessing (RC-73, RC-75)."""
     with pytest.raises(InvariantBroken):
-        wake(**over)
+        load(**over)
 
 
-def test_an_idle_node_has_nothing_to_say() -> None:
+def test_idle_node_has_no_ready() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(2)
@@ -57,7 +57,7 @@ def test_an_idle_node_has_nothing_to_say() -> None:
         assert not node.raw.has_ready()
 
 
-def test_followers_refuse_and_name_the_leader() -> None:
+def test_follower_rejects_requests_and_names_the_leader() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     with pytest.raises(NotLeader) as caught:
@@ -74,8 +74,8 @@ def test_propose_returns_the_last_position() -> None:
     assert leader.raw.propose([b"a", b"b", b"c"]) == lid(4, 1)
 
 
-def test_several_readies_may_be_with_the_disk_and_end_in_order() -> None:
-    """The driver does not wait for a sync before the next turn (group commit)."""
+def test_several_readies_can_be_pending_and_complete_in_order() -> None:
+    """The driver does not wait for a sync before its next iteration (group commit)."""
     cluster = Cluster(1)
     leader = cluster.elect(1)
     leader.syncs = False
@@ -95,19 +95,19 @@ def test_several_readies_may_be_with_the_disk_and_end_in_order() -> None:
         leader.raw.advance(leader.raw.ready())
 
 
-def test_a_term_leaves_after_it_is_saved() -> None:
-    """RC-2: nothing is said in a term that a crash could forget; not even an answer to a poll."""
+def test_messages_of_a_term_are_sent_only_after_it_is_durable() -> None:
+    """RC-2: no message may carry a term that a crash could lose."""
     cluster = Cluster(3)
     node = cluster[2]
     node.syncs = False
     node.raw.step(Heartbeat(nid(1), nid(2), Term(4), Index(0), 1))
     node.raw.step(PreVote(nid(3), nid(2), Term(9), ZERO))
     assert not node.handle()
-    (answer,) = node.sync_one()
-    assert answer.term == 4
+    (response,) = node.sync_one()
+    assert response.term == 4
 
 
-def test_a_vote_leaves_after_it_is_saved_and_only_in_its_term() -> None:
+def test_vote_is_sent_only_after_it_is_durable_and_only_in_its_term() -> None:
     """RC-2."""
     cluster = Cluster(3)
     node = cluster[2]
@@ -116,12 +116,12 @@ def test_a_vote_leaves_after_it_is_saved_and_only_in_its_term() -> None:
     assert not node.handle()
     node.raw.step(Vote(nid(3), nid(2), Term(2), ZERO, transfer=False))
     assert not node.handle()
-    assert not node.sync_one(), "term 1 is over; its vote would help nobody"
-    (answer,) = node.sync_one()
-    assert answer == VoteReply(nid(2), nid(3), Term(2), granted=True)
+    assert not node.sync_one(), "the vote of the past term must be dropped"
+    (response,) = node.sync_one()
+    assert response == VoteReply(nid(2), nid(3), Term(2), granted=True)
 
 
-def test_a_candidates_request_leaves_after_its_own_vote_is_saved() -> None:
+def test_vote_requests_are_sent_only_after_the_own_vote_is_durable() -> None:
     cluster = Cluster(2)
     node = cluster[1]
     node.syncs = False
@@ -133,7 +133,7 @@ def test_a_candidates_request_leaves_after_its_own_vote_is_saved() -> None:
     assert [type(m) for m in node.sync_one()] == [Vote]
 
 
-def test_a_leader_sends_while_its_disk_works() -> None:
+def test_leader_sends_entries_before_its_own_sync() -> None:
     """RC-4, thesis §10.2.1."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
@@ -143,7 +143,7 @@ def test_a_leader_sends_while_its_disk_works() -> None:
 
 
 def test_nothing_is_applied_while_the_store_is_being_loaded() -> None:
-    """RC-38: and the driver's loop ends all the same."""
+    """RC-38. The driver's loop must still terminate."""
     cluster = Cluster(1)
     node = cluster.elect(1)
     node.raw.propose([b"a"])
@@ -159,7 +159,7 @@ def test_nothing_is_applied_while_the_store_is_being_loaded() -> None:
     assert [e.data for e in node.raw.ready().committed] == [b"a"]
 
 
-def test_a_batch_to_apply_is_bounded_but_never_empty() -> None:
+def test_apply_batch_is_limited_but_never_empty() -> None:
     cluster = Cluster(1, apply_bytes_max=1)
     node = cluster.elect(1)
     batches: list[int] = []
@@ -169,7 +169,7 @@ def test_a_batch_to_apply_is_bounded_but_never_empty() -> None:
     assert [size for size in batches if size] == [1] * 5
 
 
-def test_compaction_keeps_what_is_not_applied_and_names_the_new_base() -> None:
+def test_compaction_keeps_unapplied_entries_and_returns_the_new_base() -> None:
     """RC-39."""
     cluster = Cluster(1)
     node = cluster.elect(1)
@@ -183,7 +183,7 @@ def test_compaction_keeps_what_is_not_applied_and_names_the_new_base() -> None:
         node.raw.compact(Index(2))
 
 
-def test_ticks_since_heard_and_reachable_tell_who_is_silent() -> None:
+def test_ticks_since_heard_and_reachable_report_silent_members() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.run(1)
@@ -198,9 +198,9 @@ def test_ticks_since_heard_and_reachable_tell_who_is_silent() -> None:
 
 
 def test_the_same_inputs_give_the_same_outputs() -> None:
-    """The core has no clock, no chance and no order of its own."""
+    """The core uses no clock, no randomness of its own and no unordered iteration."""
 
-    def story() -> list[object]:
+    def scenario() -> list[object]:
         said: list[object] = []
         cluster = Cluster(5, tracer=lambda *what: said.append(what))
         for node in cluster.nodes.values():
@@ -213,10 +213,10 @@ def test_the_same_inputs_give_the_same_outputs() -> None:
         cluster.run(10)
         return said
 
-    assert story() == story()
+    assert scenario() == scenario()
 
 
-def test_a_long_log_is_caught_up_in_bounded_messages() -> None:
+def test_long_log_is_replicated_in_messages_of_limited_size() -> None:
     cluster = Cluster(2, append_bytes_max=1 << 20)
     leader = cluster.elect(1)
     sizes: list[int] = []

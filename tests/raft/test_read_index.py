@@ -10,7 +10,7 @@ from kvnode.raft.types import Index, NodeId, Role, Term
 from tests.raft.cluster import Cluster, Node, nid
 
 
-def answered(node: Node) -> list[object]:
+def served(node: Node) -> list[object]:
     return [read for state in node.reads for read in state.reads]
 
 
@@ -19,46 +19,46 @@ def confirm(node: Node, sender: int, round_number: int, term: int = 1) -> None:
     node.handle()
 
 
-def begun(node: Node) -> int:
-    """Let the node begin a round; returns its number."""
+def start_round(node: Node) -> int:
+    """Let the leader start a round and return its number."""
     rounds = {m.read_round for m in node.handle() if isinstance(m, Heartbeat)}
     return max(rounds, default=0)
 
 
 def test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it() -> None:
-    """RC-30: the round begins after the read arrived."""
+    """RC-30."""
     cluster = Cluster(5)
     leader = cluster.elect(1)
     leader.raw.read_index("a")
-    number = begun(leader)
+    number = start_round(leader)
     confirm(leader, 2, number)
     confirm(leader, 2, number)
-    assert not answered(leader), "one answer, doubled, is not two"
+    assert not served(leader), "a duplicated response must count once"
     confirm(leader, 3, number - 1)
-    assert not answered(leader), "an answer to an earlier round (RC-31)"
+    assert not served(leader), "a response to an earlier round must not count (RC-31)"
     confirm(leader, 3, number)
-    assert answered(leader) == ["a"]
+    assert served(leader) == ["a"]
 
 
 def test_reads_share_rounds_and_one_round_is_open_at_a_time() -> None:
-    """Load makes rounds larger, not more numerous."""
+    """Load makes rounds larger rather than more frequent."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     leader.raw.read_index(0)
-    first = begun(leader)
+    first = start_round(leader)
     for read in range(1, 100):
         leader.raw.read_index(read)
         assert not leader.handle()
     assert leader.raw.read_load == 100
     confirm(leader, 2, first)
-    assert answered(leader) == [0]
+    assert served(leader) == [0]
     confirm(leader, 2, first + 1)
-    assert answered(leader) == list(range(100))
+    assert served(leader) == list(range(100))
     assert leader.raw.read_load == 0
 
 
 def test_the_read_index_covers_everything_committed_when_the_read_arrived() -> None:
-    """RC-30: the index is the one of that moment."""
+    """RC-30."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     at = cluster.propose(1, "a")
@@ -81,7 +81,7 @@ def test_no_read_before_the_terms_first_commit() -> None:
         confirm(leader, 2, 0, term=2)
         confirm(leader, 3, 0, term=2)
     assert not leader.raw.has_term_commit
-    assert not answered(leader)
+    assert not served(leader)
     cluster.settle()
     assert [state.index for state in leader.reads] == [2]
 
@@ -90,66 +90,66 @@ def test_a_lost_round_is_repeated_by_the_periodic_heartbeat() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     leader.raw.read_index("r")
-    number = begun(leader)
+    number = start_round(leader)
     leader.raw.tick()
-    assert begun(leader) == number
+    assert start_round(leader) == number
     confirm(leader, 3, number)
-    assert answered(leader) == ["r"]
+    assert served(leader) == ["r"]
 
 
-def test_a_single_voter_needs_nobody() -> None:
+def test_single_voter_confirms_reads_alone() -> None:
     cluster = Cluster(1, learners=[2])
     leader = cluster.elect(1)
     cluster.isolate(2)
     leader.raw.read_index("r")
     cluster.pump(leader)
-    assert answered(leader) == ["r"]
+    assert served(leader) == ["r"]
 
 
 @pytest.mark.parametrize("sender", [4, 9])
-def test_learners_and_strangers_confirm_nothing(sender: int) -> None:
+def test_learners_and_non_members_cannot_confirm_a_read(sender: int) -> None:
     """RC-44."""
     cluster = Cluster(3, learners=[4])
     leader = cluster.elect(1)
     leader.raw.read_index("r")
-    confirm(leader, sender, begun(leader))
-    assert not answered(leader)
+    confirm(leader, sender, start_round(leader))
+    assert not served(leader)
 
 
-def test_answers_of_another_term_confirm_nothing() -> None:
-    """RC-30: in the same term. An older one is ignored, a newer one ends the leadership."""
+def test_responses_of_another_term_do_not_confirm_a_read() -> None:
+    """RC-30: a response with an older term is ignored, and one with a newer term deposes the leader."""
     cluster = Cluster(3)
     cluster.elect(2)
     cluster.settle()
     leader = cluster.elect(1)
     term = leader.raw.term
     leader.raw.read_index("r")
-    number = begun(leader)
+    number = start_round(leader)
     confirm(leader, 2, number, term=term - 1)
-    assert not answered(leader)
+    assert not served(leader)
     confirm(leader, 2, number, term=term + 1)
     assert leader.raw.role is Role.FOLLOWER
-    assert not answered(leader)
+    assert not served(leader)
     assert leader.failed_reads == ["r"]
 
 
 def test_waiting_open_and_confirmed_reads_fail_on_step_down() -> None:
-    """RC-32: a leader change wins over a result that arrives at the same moment; etcd #21375."""
+    """RC-32: stepping down also fails reads that were confirmed at the same moment; etcd #21375."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     leader.raw.read_index("confirmed")
-    number = begun(leader)
+    number = start_round(leader)
     leader.raw.read_index("waiting")
     leader.raw.step(HeartbeatReply(nid(2), nid(1), Term(1), number))
     leader.core.open_rounds.append((99, Index(1), ["open"]))
     leader.raw.step(Heartbeat(nid(2), nid(1), Term(2), Index(0), 0))
     leader.handle()
     assert sorted(map(str, leader.failed_reads)) == ["confirmed", "open", "waiting"]
-    assert not answered(leader)
+    assert not served(leader)
     assert leader.raw.read_load == 0
 
 
-def test_only_a_leader_takes_reads() -> None:
+def test_follower_rejects_reads() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     with pytest.raises(NotLeader) as caught:
@@ -158,32 +158,30 @@ def test_only_a_leader_takes_reads() -> None:
     assert caught.value.took_effect == "no"
 
 
-def test_rounds_begin_anew_with_each_leadership_and_only_rise_within_it() -> None:
-    """RC-31: an answer carries its term, so equal numbers of two terms are never confused."""
+def test_round_numbers_restart_in_each_term_and_increase_within_it() -> None:
+    """RC-31: a response carries its term, so equal round numbers of two terms are never confused."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     numbers = []
     for read in range(3):
         leader.raw.read_index(read)
-        numbers.append(begun(leader))
+        numbers.append(start_round(leader))
         confirm(leader, 2, numbers[-1])
     assert numbers == sorted(set(numbers))
     cluster.elect(2)
     leader = cluster.elect(1)
     leader.raw.read_index("r")
-    number = begun(leader)
-    # Late answers of the former leadership, with high numbers.
+    number = start_round(leader)
+    # A late response from the earlier term, with a high round number.
     confirm(leader, 2, 3, term=1)
-    assert not answered(leader)[3:]
+    assert not served(leader)[3:]
     confirm(leader, NodeId("n3"), number, term=leader.raw.term)  # type: ignore[arg-type]
-    assert answered(leader)[3:] == ["r"]
+    assert served(leader)[3:] == ["r"]
 
 
 @pytest.mark.parametrize("voters", [3, 5])
-@pytest.mark.parametrize("paused", [False, True], ids=["cut off", "paused"])
-def test_whoever_is_asked_and_silent_holds_a_read_up_for_one_heartbeat_at_most(
-    voters: int, *, paused: bool
-) -> None:
+@pytest.mark.parametrize("paused", [False, True], ids=["partitioned", "paused"])
+def test_silent_quorum_delays_a_read_by_at_most_one_heartbeat(voters: int, *, paused: bool) -> None:
     cluster = Cluster(voters, heartbeat_ticks=3)
     leader = cluster.elect(1)
     leader.raw.read_index("before")
@@ -199,14 +197,14 @@ def test_whoever_is_asked_and_silent_holds_a_read_up_for_one_heartbeat_at_most(
         leader.raw.read_index(number)
         cluster.settle()
         waited = 0
-        while len(answered(leader)) < 2 + number:
+        while len(served(leader)) < 2 + number:
             cluster.run(1)
             waited += 1
         assert waited <= (0 if number else 3), "only the first read waits, and for one interval"
 
 
-def test_everybody_is_heard_whoever_confirms_the_reads() -> None:
-    """Quorum checks, elections and autopilot live on the ordinary heartbeats (RC-17)."""
+def test_all_members_get_heartbeats_while_a_quorum_confirms_reads() -> None:
+    """Check quorum, election timers and autopilot rely on the regular heartbeats (RC-17)."""
     cluster = Cluster(5, learners=[6], heartbeat_ticks=2)
     leader = cluster.elect(1)
     for _ in range(60):
@@ -216,5 +214,5 @@ def test_everybody_is_heard_whoever_confirms_the_reads() -> None:
         cluster.run(1)
         assert all(leader.raw.ticks_since_heard(node) <= 2 for node in cluster.nodes)
         assert all(node.core.elapsed <= 2 for node in cluster.nodes.values() if node is not leader)
-    assert len(answered(leader)) == 180
+    assert len(served(leader)) == 180
     assert leader.raw.term == 1

@@ -1,4 +1,4 @@
-"""What a leader sends to read replicas: little, so that there may be hundreds of them (see ``progress``)."""
+"""A leader sends few messages to each read replica, so that it can serve hundreds (see ``progress``)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PACE = 5
 
 
 def start(readers: int) -> tuple[Cluster, Node, list[Node]]:
-    """Three voters, led by n1, and read replicas that hold everything."""
+    """Return three voters led by n1, and read replicas that have caught up."""
     cluster = Cluster(3, election_ticks=4 * PACE, heartbeat_ticks=2)
     leader = cluster.elect(1)
     found = []
@@ -27,7 +27,7 @@ def start(readers: int) -> tuple[Cluster, Node, list[Node]]:
     return cluster, leader, found
 
 
-def test_many_writes_travel_in_one_message() -> None:
+def test_many_writes_share_one_message() -> None:
     cluster, leader, (reader,) = start(1)
     sent: list[Message] = []
     cluster.on_send = sent.append
@@ -36,12 +36,12 @@ def test_many_writes_travel_in_one_message() -> None:
             cluster.propose(1, "a")
         cluster.run(1)
     between = [m for m in sent if nid(4) in (m.to, m.sender)]
-    assert len(between) <= 2 * 11, "one message and one answer in each interval"
+    assert len(between) <= 2 * 11, "one message and one response per interval"
     cluster.run(PACE)
     assert reader.applied == leader.applied
 
 
-def test_a_write_after_a_pause_arrives_at_once() -> None:
+def test_write_after_an_idle_period_is_sent_immediately() -> None:
     cluster, leader, (reader,) = start(1)
     for _ in range(3):
         cluster.propose(1, "a")
@@ -49,8 +49,8 @@ def test_a_write_after_a_pause_arrives_at_once() -> None:
         cluster.run(PACE)
 
 
-def test_who_waits_gets_everything_at_once() -> None:
-    """Its reads and writes wait until its own store has caught up."""
+def test_waiting_read_replica_gets_entries_immediately() -> None:
+    """Requests on a read replica wait until its own store has caught up."""
     cluster, leader, (reader, other) = start(2)
     cluster.propose(1, "a")
     cluster.propose(1, "b")
@@ -61,7 +61,7 @@ def test_who_waits_gets_everything_at_once() -> None:
     assert reader.applied == leader.applied != other.applied
 
 
-def test_it_gets_only_what_is_committed() -> None:
+def test_read_replica_gets_only_committed_entries() -> None:
     cluster, leader, (reader,) = start(1)
     before = leader.raw.log.last_index
     cluster.isolate(2, 3)
@@ -74,7 +74,7 @@ def test_it_gets_only_what_is_committed() -> None:
     assert reader.applied == leader.applied
 
 
-def test_what_follows_the_last_committed_entry_stays_with_the_voters() -> None:
+def test_batch_for_a_read_replica_ends_at_the_commit_index() -> None:
     cluster, leader, (reader,) = start(1)
     cluster.propose(1, "a")
     committed = cluster.propose(1, "b").index
@@ -85,20 +85,20 @@ def test_what_follows_the_last_committed_entry_stays_with_the_voters() -> None:
     assert reader.raw.log.last_index == committed
 
 
-def test_all_hear_of_the_leader_and_not_in_the_same_moment() -> None:
+def test_heartbeats_to_read_replicas_are_staggered() -> None:
     cluster, leader, readers = start(4 * PACE)
-    told: Counter[int] = Counter()
-    cluster.on_send = lambda m: told.update([leader.raw.ticks] if m.to in ids else [])
+    sent_per_tick: Counter[int] = Counter()
+    cluster.on_send = lambda m: sent_per_tick.update([leader.raw.ticks] if m.to in ids else [])
     ids = {reader.id for reader in readers}
     for _ in range(3 * PACE):
         cluster.run(1)
         assert all(reader.core.elapsed <= PACE for reader in readers)
         assert ids <= leader.raw.reachable()
-    assert set(told.values()) == {4}
+    assert set(sent_per_tick.values()) == {4}
 
 
-@pytest.mark.parametrize("lost", ["entries", "answers"])
-def test_what_is_lost_is_sent_again(lost: str) -> None:
+@pytest.mark.parametrize("lost", ["entries", "responses"])
+def test_read_replica_catches_up_after_lost_messages(lost: str) -> None:
     cluster, leader, (reader,) = start(1)
     cluster.propose(1, "a")
     cluster.run(PACE)
@@ -116,7 +116,7 @@ def test_what_is_lost_is_sent_again(lost: str) -> None:
     assert leader.raw.match_index(reader.id) == leader.raw.log.last_index
 
 
-def test_a_new_leader_finds_out_how_far_it_is() -> None:
+def test_new_leader_learns_the_position_of_a_read_replica() -> None:
     cluster, _, (reader,) = start(1)
     cluster.elect(2)
     cluster.run(2 * PACE)
@@ -125,7 +125,7 @@ def test_a_new_leader_finds_out_how_far_it_is() -> None:
     assert reader.raw.leader_id == leader.id
 
 
-def test_one_that_became_a_voter_gets_everything_like_the_others() -> None:
+def test_promoted_read_replica_gets_uncommitted_entries() -> None:
     cluster, leader, (reader,) = start(1)
     cluster.propose(1, "just before")
     leader.raw.propose_membership(leader.raw.membership.with_voter(reader.id))

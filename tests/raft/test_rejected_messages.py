@@ -1,4 +1,4 @@
-"""What a follower refuses, or a frame cannot carry, is never sent again as it was."""
+"""An AppendEntries that a follower rejects, or that does not fit into a frame, is not resent unchanged."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from kvnode.wire_limits import APPEND_ENTRIES_MAX
 from tests.raft.cluster import Cluster, nid, without_n3
 
 
-def run_picky(cluster: Cluster, refuses: Callable[[AppendEntries], bool], ticks: int = 250) -> int:
-    """Time passes, while n3 breaks the connection at what it refuses. Returns the snapshots sent."""
+def run_rejecting(
+    cluster: Cluster, rejects: Callable[[AppendEntries], bool], ticks: int = 250
+) -> int:
+    """Run while n3 disconnects on each message that ``rejects`` selects. Return the number of snapshots."""
     snapshots = 0
     for _ in range(ticks):
         cluster.tick()
@@ -21,8 +23,8 @@ def run_picky(cluster: Cluster, refuses: Callable[[AppendEntries], bool], ticks:
             if not cluster.network:
                 break
             message = cluster.network.pop(0)
-            if isinstance(message, AppendEntries) and message.to == nid(3) and refuses(message):
-                # Whatever else was under way on the connection is lost with it.
+            if isinstance(message, AppendEntries) and message.to == nid(3) and rejects(message):
+                # The other messages in flight on the connection are lost too.
                 cluster.network = [m for m in cluster.network if m.to != nid(3)]
                 cluster[1].raw.report_unreachable(nid(3))
                 cluster.pump(cluster[1])
@@ -33,33 +35,33 @@ def run_picky(cluster: Cluster, refuses: Callable[[AppendEntries], bool], ticks:
 
 
 @pytest.mark.parametrize("most", [1, 7, 50, 99])
-def test_a_follower_that_takes_fewer_entries_than_it_should_catches_up(most: int) -> None:
+def test_follower_that_accepts_only_small_batches_catches_up(most: int) -> None:
     cluster = without_n3(100)
     cluster.heal()
     sent: list[int] = []
 
-    def refuses(message: AppendEntries) -> bool:
+    def rejects(message: AppendEntries) -> bool:
         sent.append(len(message.entries))
         return len(message.entries) > most
 
-    assert run_picky(cluster, refuses) == 0
+    assert run_rejecting(cluster, rejects) == 0
     assert cluster.raw(3).log.last == cluster.raw(1).log.last
-    assert max(sent) == 100, "all was tried first"
+    assert max(sent) == 100, "the full batch must be tried first"
 
 
-def test_an_entry_that_never_gets_there_is_passed_by_a_snapshot() -> None:
-    """Such as one that an earlier release let into the log, and no frame can carry."""
+def test_undeliverable_entry_is_skipped_with_a_snapshot() -> None:
+    """An earlier release could append an entry that is too large for any frame."""
     cluster = without_n3(20)
     cluster.heal()
-    snapshots = run_picky(cluster, lambda message: any(e.index == 9 for e in message.entries))
+    snapshots = run_rejecting(cluster, lambda message: any(e.index == 9 for e in message.entries))
     assert snapshots == 1
     assert cluster.raw(3).log.last == cluster.raw(1).log.last
     cluster.propose(1, "goes on")
     assert cluster.raw(3).log.last == cluster.raw(1).log.last
 
 
-def test_a_message_has_no_more_entries_than_a_follower_takes() -> None:
-    """However short they are; a follower of release 0.1.0 takes as many."""
+def test_message_never_exceeds_the_entry_count_limit() -> None:
+    """The limit applies to empty entries too, and a 0.1.0 follower accepts this many."""
     cluster = Cluster(2)
     leader = cluster.elect(1)
     for _ in range(3):

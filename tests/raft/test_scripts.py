@@ -1,7 +1,7 @@
-"""Every story in ``tests/raft/scripts`` happens exactly as it is told.
+"""Every script in ``tests/raft/scripts`` produces its expected output.
 
-``pytest tests/raft/test_scripts.py --rewrite-scripts`` tells them anew; commit a changed story only
-when you can explain each changed line.
+``pytest tests/raft/test_scripts.py --rewrite-scripts`` regenerates the output. Commit a changed script
+only if you can explain every changed line.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ import pytest
 
 from tests.raft.script import rewrite
 
-STORIES = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
+SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
-@pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
-def test_story(path: Path, request: pytest.FixtureRequest) -> None:
-    told = path.read_text(encoding="utf-8")
-    happened = rewrite(told)
+@pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
+def test_script_produces_expected_output(path: Path, request: pytest.FixtureRequest) -> None:
+    expected = path.read_text(encoding="utf-8")
+    actual = rewrite(expected)
     if request.config.getoption("--rewrite-scripts", default=False):
-        path.write_text(happened, encoding="utf-8")
+        path.write_text(actual, encoding="utf-8")
         return
-    assert happened.splitlines() == told.splitlines()
+    assert actual.splitlines() == expected.splitlines()
 
 
-def test_there_are_stories() -> None:
-    assert len(STORIES) >= 15
+def test_scripts_are_found() -> None:
+    assert len(SCRIPTS) >= 15

@@ -1,4 +1,4 @@
-"""Identities, positions, memberships."""
+"""Log positions and memberships."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ def test_encode_and_decode_are_inverse(voters: set[int], learners: set[int], gon
 
 
 def test_equal_memberships_are_equal_bytes() -> None:
-    """Else the log's bytes would depend on the order of a set (RC-28)."""
+    """Otherwise the bytes in the log would depend on the iteration order of a set (RC-28)."""
     assert membership([3, 1, 2]).encode() == membership([2, 3, 1]).encode()
 
 
 @pytest.mark.parametrize(
     "data", [b"", b"\xff", b"[]", b"{}", b"1", b'{"voters":1}', b'{"voters":[],"learners":[]}']
 )
-def test_what_is_no_membership_is_refused_as_such(data: bytes) -> None:
-    with pytest.raises(ValueError, match=r".*"):
+def test_malformed_membership_raises_value_error(data: bytes) -> None:
+    with pytest.raises(ValueError, match=r"not a membership|Expecting value|can.t decode"):
         Membership.decode(data)
 
 
-def test_a_node_goes_from_learner_to_voter_to_the_list_of_the_removed() -> None:
+def test_node_is_added_promoted_and_removed() -> None:
     """RC-44, RC-47."""
     now = membership([1]).with_learner(member(nid(2)))
     assert (now.voters, now.learners) == ({nid(1)}, {nid(2)})
@@ -47,7 +47,7 @@ def test_a_node_goes_from_learner_to_voter_to_the_list_of_the_removed() -> None:
     assert [m.node_id for m in now.members] == [nid(2)]
 
 
-def test_the_list_of_the_removed_is_bounded_and_forgets_the_oldest() -> None:
+def test_removed_list_is_limited_and_drops_the_oldest() -> None:
     now = membership([1])
     for number in range(10, 10 + REMOVED_MAX + 5):
         now = now.without(nid(number))
@@ -55,12 +55,12 @@ def test_the_list_of_the_removed_is_bounded_and_forgets_the_oldest() -> None:
     assert now.removed[0] == nid(15)
 
 
-def test_removing_twice_lists_once() -> None:
+def test_node_removed_twice_is_listed_once() -> None:
     assert membership([1]).without(nid(2)).without(nid(2)).removed == (nid(2),)
 
 
-def test_a_name_means_the_voter_while_its_replacement_learns() -> None:
-    """Two incarnations of one name: the one that counts answers to it."""
+def test_by_name_prefers_the_voter_over_its_replacement() -> None:
+    """Two nodes share a name while one replaces the other."""
     now = membership([2]).with_learner(Member(nid(1), "name-n2", "n1:1"))
     found = now.by_name("name-n2")
     assert found is not None
@@ -68,6 +68,6 @@ def test_a_name_means_the_voter_while_its_replacement_learns() -> None:
     assert now.by_name("nobody") is None
 
 
-def test_members_have_one_fixed_order() -> None:
+def test_nodes_are_sorted() -> None:
     assert membership([3, 1], [2]).nodes() == [nid(1), nid(2), nid(3)]
     assert membership([3, 1], [2]).member(nid(9)) is None

@@ -1,4 +1,4 @@
-"""Certificates made on the spot, and files that a test exchanges."""
+"""Fixtures that generate certificates and let tests replace their files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def ca(name: str = "first") -> Pair:
 
 @dataclass
 class Files:
-    """One node's certificate, key and CA in a directory of its own."""
+    """One node's certificate, key and CA file, in their own directory."""
 
     directory: Path
 
@@ -48,7 +48,7 @@ class Files:
         days: int = 30,
         server: bool = True,
     ) -> Pair:
-        """Write a new certificate; ``trust`` are the authorities in the CA file, by default the issuer."""
+        """Write a new certificate. ``trust`` lists the CAs for the CA file, and defaults to the issuer."""
         pair = make_certificate(ca(authority), "node", hosts, days=days, server=server)
         self.write(pair)
         self.trust(*(trust or (authority,)))
@@ -59,7 +59,7 @@ class Files:
         Path(self.key).write_bytes(pair.key)
 
     def break_key(self) -> None:
-        """Write a key that is none."""
+        """Write an invalid key."""
         Path(self.key).write_text("broken")
 
     def trust(self, *authorities: str) -> None:

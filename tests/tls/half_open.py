@@ -1,4 +1,6 @@
-"""A TLS client that closes its side and reads on, which neither asyncio's nor ``ssl.SSLSocket`` does."""
+"""A TLS client that can half-close and keep reading, which neither asyncio nor ``ssl.SSLSocket``
+supports.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ CLOSINGS = ("close_notify", "close_notify and FIN", "FIN")
 
 
 class HalfOpen:
-    """One connection to a port of this machine."""
+    """One TLS connection to a local port."""
 
     def __init__(self, port: int, context: ssl.SSLContext, *, receive_bytes: int = 0) -> None:
         self._port = port
@@ -43,7 +45,7 @@ class HalfOpen:
             await self.writer.wait_closed()
 
     def send(self, data: bytes = b"", *, close: str = "") -> None:
-        """Send ``data`` and one of ``CLOSINGS`` in one piece."""
+        """Send ``data`` and optionally one of ``CLOSINGS`` in a single write."""
         if data:
             self._tls.write(data)
         if "close_notify" in close:

@@ -22,30 +22,30 @@ def test_a_certificate_never_outlives_its_ca():
 
 
 @pytest.mark.parametrize("host", ["", "a b", "a..b", "x" * 64, "a/b", "*", "*.*.a"])
-def test_what_is_no_host_is_refused(host):
+def test_invalid_host_is_rejected(host):
     with pytest.raises(BadRequest):
         make_certificate(ca(), "n", (host,))
 
 
-def test_a_node_needs_a_name_and_a_client_none():
+def test_only_node_certificates_require_a_host():
     with pytest.raises(BadRequest):
         make_certificate(ca(), "n")
     make_certificate(ca(), "n" * 100, server=False)
 
 
-def test_a_ca_must_be_one():
+def test_invalid_ca_or_mismatched_key_is_rejected():
     with pytest.raises(BadRequest):
         make_certificate(Pair(b"x", b"y"), "n", ("h",))
     with pytest.raises(BadRequest, match="does not match"):
         make_certificate(Pair(ca().cert, ca("second").key), "n", ("h",))
 
 
-def test_an_authority_that_powershell_saved():
+def test_ca_files_saved_by_powershell_are_accepted():
     saved = Pair(*[pem.decode().encode("utf-16") for pem in ca()])
     assert make_certificate(saved, "n", ("h",)).cert
 
 
-def test_keys_are_for_their_owner_only(tmp_path: Path):
+def test_key_files_are_readable_only_by_their_owner(tmp_path: Path):
     path = tmp_path / "key"
     path.write_bytes(b"old")
     path.chmod(0o644)
@@ -55,6 +55,6 @@ def test_keys_are_for_their_owner_only(tmp_path: Path):
     assert [p.name for p in tmp_path.iterdir()] == ["key"]
 
 
-def test_a_secret_that_we_make_is_one_that_we_take():
+def test_generated_secrets_are_valid_and_distinct():
     assert parse_secrets(make_secret(), "x").accepted
     assert make_secret() != make_secret()

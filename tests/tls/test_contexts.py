@@ -18,13 +18,13 @@ def plan(files: Files, **changes):
     return TlsFiles(**values)
 
 
-def refused(files: Files, **changes) -> str:
+def build_error(files: Files, **changes) -> str:
     with pytest.raises(SettingError) as error:
         build(plan(files, **changes))
     return str(error.value)
 
 
-def test_the_leaf_says_what_an_operator_asks(files):
+def test_leaf_reports_names_expiry_and_serial(files):
     contexts = build(plan(files))
     assert contexts.leaf.names == HOSTS
     assert 29 * 86400 < contexts.leaf.not_after - time.time() < 31 * 86400
@@ -54,12 +54,12 @@ def test_minimum_version_applies_to_both_ports(files):
         assert context.minimum_version is ssl.TLSVersion.TLSv1_3
 
 
-def test_a_missing_file_is_named(files):
+def test_error_names_the_missing_file(files):
     Path(files.key).unlink()
-    assert refused(files).startswith(f"--tls-key-file: cannot read {files.key}: No such file")
+    assert build_error(files).startswith(f"--tls-key-file: cannot read {files.key}: No such file")
 
 
-def test_a_file_that_windows_saved_is_named_with_the_reason(files):
+def test_error_names_the_format_of_a_file_that_is_not_pem(files):
     pem = Path(files.cert).read_text()
     for content, form in (
         (b"\xef\xbb\xbf" + pem.encode(), "text with a byte-order mark"),
@@ -67,39 +67,39 @@ def test_a_file_that_windows_saved_is_named_with_the_reason(files):
         (ssl.PEM_cert_to_DER_cert(pem[: pem.index("-----END") + 25]), "binary"),
     ):
         Path(files.cert).write_bytes(content)
-        assert refused(files).startswith(f"--tls-cert-file: {files.cert} is {form}")
+        assert build_error(files).startswith(f"--tls-cert-file: {files.cert} is {form}")
     Path(files.cert).write_bytes(pem.replace("\n", "\r\n").encode())
     build(plan(files))
 
 
-def test_the_key_of_another_certificate_is_refused(files):
+def test_key_of_another_certificate_is_rejected(files):
     other = make_certificate(ca(), "other", HOSTS)
     Path(files.key).write_bytes(other.key)
-    assert "does not match" in refused(files)
+    assert "does not match" in build_error(files)
 
 
-def test_a_certificate_of_another_ca_is_refused(files):
+def test_certificate_of_another_ca_is_rejected(files):
     files.trust("second")
-    text = refused(files)
+    text = build_error(files)
     assert "cannot be verified with --tls-ca-file" in text
     assert "unable to get local issuer" in text
 
 
-def test_a_certificate_for_clients_only_is_refused(files):
-    """It could dial, and nobody could dial it."""
+def test_client_only_certificate_is_rejected(files):
+    """The node could dial its peers, but they could not dial it."""
     files.issue(server=False)
-    assert "for both server and client authentication" in refused(files)
+    assert "for both server and client authentication" in build_error(files)
 
 
-def test_rubbish_is_refused(files):
+def test_garbage_files_are_rejected(files):
     Path(files.cert).write_text("hello")
-    assert refused(files).startswith("--tls-cert-file")
+    assert build_error(files).startswith("--tls-cert-file")
     files.issue()
     Path(files.ca).write_text("hello")
-    assert refused(files).startswith("--tls-ca-file: no PEM certificate in")
+    assert build_error(files).startswith("--tls-ca-file: no PEM certificate in")
 
 
-def test_an_encrypted_key_is_refused_and_nobody_is_asked_for_its_pass_phrase(files):
+def test_encrypted_key_is_rejected_without_a_prompt(files):
     from cryptography.hazmat.primitives import serialization
 
     key = serialization.load_pem_private_key(Path(files.key).read_bytes(), password=None)
@@ -110,17 +110,17 @@ def test_an_encrypted_key_is_refused_and_nobody_is_asked_for_its_pass_phrase(fil
             serialization.BestAvailableEncryption(b"secret"),
         )
     )
-    assert "encrypted" in refused(files)
+    assert "encrypted" in build_error(files)
 
 
-def test_an_expired_certificate_is_read_and_said_to_be_expired(files):
-    """Not starting would not renew it."""
+def test_expired_certificate_loads_and_reports_its_expiry(files):
+    """Refusing to start would not renew the certificate."""
     files.issue(days=-1)
     assert build(plan(files)).leaf.not_after < time.time()
 
 
-def test_a_certificate_from_elsewhere_serves_http_alone(files):
-    """As from a public CA, whose other customers are no nodes of ours."""
+def test_http_only_certificate_can_come_from_any_ca(files):
+    """For example a public CA, whose other customers must not be trusted as peers."""
     files.trust("second")
     contexts = build(plan(files, ca="", peers=False))
     assert contexts.peer_server is None
@@ -147,7 +147,7 @@ def test_a_certificate_from_elsewhere_serves_http_alone(files):
         ("kvnode.local", False),
     ],
 )
-def test_names(host, fits):
+def test_host_is_matched_against_certificate_names(host, fits):
     certificate = {
         "subject": ((("commonName", "kvnode.local"),),),
         "subjectAltName": (
@@ -160,7 +160,7 @@ def test_names(host, fits):
     assert matches(certificate, host) is fits
 
 
-def test_only_names_of_hosts_count():
+def test_only_dns_and_ip_names_count():
     certificate = {"subjectAltName": (("DNS", "a"), ("URI", "u"), ("IP Address", "::1"))}
     assert certificate_names(certificate) == ("a", "::1")
     assert certificate_names({}) == ()

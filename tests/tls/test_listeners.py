@@ -1,4 +1,4 @@
-"""``*`` listens in IPv6 and in IPv4, as pods of a cluster with both need it; without IPv6, in IPv4 alone."""
+"""``*`` listens on IPv6 and IPv4, as dual-stack pods require, or on IPv4 alone if the host has no IPv6."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ class Echo(asyncio.Protocol):
         self.write(data)
 
 
-async def answering(kind: str, hosts: tuple[str, ...]) -> None:
-    """Listen on every address, and ask at these."""
+async def check_echo(kind: str, hosts: tuple[str, ...]) -> None:
+    """Listen on all addresses, and check that each of ``hosts`` gets a response."""
     (port,) = free_ports(1)
     listener: PlainListener | TlsListener
     if kind == "plain":
@@ -52,11 +52,11 @@ async def answering(kind: str, hosts: tuple[str, ...]) -> None:
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("kind", ["plain", "tls"])
 def test_both_families_are_served(kind: str, loop: str) -> None:
-    pytest.importorskip(loop).run(answering(kind, ("127.0.0.1", "::1")))
+    pytest.importorskip(loop).run(check_echo(kind, ("127.0.0.1", "::1")))
 
 
 def test_a_host_without_ipv6_serves_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
-    """``PreferDualStack`` is for clusters of either kind."""
+    """``PreferDualStack`` must work on single-stack clusters too."""
 
     class Ipv4Only(socket.socket):
         def __init__(self, family: int = socket.AF_INET, *more: int, **named: int) -> None:
@@ -65,11 +65,11 @@ def test_a_host_without_ipv6_serves_ipv4(monkeypatch: pytest.MonkeyPatch) -> Non
             super().__init__(family, *more, **named)
 
     monkeypatch.setattr(socket, "socket", Ipv4Only)
-    asyncio.run(answering("tls", ("127.0.0.1",)))
+    asyncio.run(check_echo("tls", ("127.0.0.1",)))
 
 
 @needs_ipv6
-def test_startup_probes_are_answered_in_both() -> None:
+def test_startup_probes_are_served_on_both_families() -> None:
     (port,) = free_ports(1)
     probes = StartupProbeServer("n0", "*", port, None)
     probes.open()
@@ -83,8 +83,8 @@ def test_startup_probes_are_answered_in_both() -> None:
 
 
 @pytest.mark.parametrize("waiting_max", [8, 256])
-def test_a_crowd_is_accepted_in_few_turns(waiting_max: int) -> None:
-    """Whoever connects behind it waits for that long. uvloop alone takes a turn for each."""
+def test_burst_of_connections_is_accepted_in_few_iterations(waiting_max: int) -> None:
+    """A client behind the burst has to wait this long. uvloop alone needs one iteration per connection."""
     made = []
 
     async def connect() -> int:

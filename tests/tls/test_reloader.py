@@ -16,7 +16,7 @@ def watch(files: Files) -> Watched:
     return Watched("certificate", plan.paths, lambda: build(plan))
 
 
-def test_what_did_not_change_is_not_read_again(files):
+def test_unchanged_files_are_not_reloaded(files):
     watched = watch(files)
     before = watched.value
     assert watched.refresh() is False
@@ -25,7 +25,7 @@ def test_what_did_not_change_is_not_read_again(files):
     assert watched.reloads == 1
 
 
-def test_a_new_certificate_is_taken_over(files):
+def test_new_certificate_is_loaded(files):
     watched = watch(files)
     serial = watched.value.leaf.serial
     files.issue()
@@ -34,8 +34,8 @@ def test_a_new_certificate_is_taken_over(files):
     assert watched.refresh() is False
 
 
-def test_an_exchanged_link_is_a_change(tmp_path):
-    """What the kubelet does to a mounted Secret: ``..data`` moves to another directory."""
+def test_swapped_symlink_counts_as_a_change(tmp_path):
+    """The kubelet updates a mounted Secret by pointing ``..data`` to another directory."""
     mounted = Files(tmp_path / "mount")
     for version in ("..1", "..2"):
         Files(mounted.directory / version).issue()
@@ -53,12 +53,12 @@ def test_an_exchanged_link_is_a_change(tmp_path):
     assert watched.value.leaf.serial != serial
 
 
-def test_a_broken_pair_is_refused_once_and_the_old_one_stays(files):
+def test_mismatched_pair_is_logged_once_and_the_old_one_is_kept(files):
     watched = watch(files)
     before = watched.value
     old = Path(files.key).read_bytes()
     pair = files.issue()
-    Path(files.key).write_bytes(old)  # the certificate has come, its key has not
+    Path(files.key).write_bytes(old)  # the new certificate has arrived but its key has not
     with capture_logs() as logs:
         assert watched.refresh() is False
         assert watched.refresh() is False
@@ -70,7 +70,7 @@ def test_a_broken_pair_is_refused_once_and_the_old_one_stays(files):
     assert watched.refresh() is True
 
 
-def test_a_file_that_vanished_changes_nothing(files):
+def test_deleted_file_keeps_the_old_value(files):
     watched = watch(files)
     Path(files.cert).unlink()
     assert watched.refresh() is False
@@ -79,7 +79,7 @@ def test_a_file_that_vanished_changes_nothing(files):
     assert watched.refresh() is True
 
 
-def test_a_change_in_the_middle_of_reading_is_read_again(files, tmp_path):
+def test_change_during_a_load_is_picked_up_by_the_next_poll(files, tmp_path):
     other = tmp_path / "one"
     other.write_text("1")
     texts = []
@@ -99,7 +99,7 @@ def test_a_change_in_the_middle_of_reading_is_read_again(files, tmp_path):
     assert watched.value == "three"
 
 
-def test_the_first_time_it_must_be_good(files):
+def test_initial_load_must_succeed(files):
     Path(files.cert).write_text("x")
     with pytest.raises(SettingError):
         watch(files)

@@ -1,4 +1,4 @@
-"""Certificates that Go's programs accept are accepted by every part of kvnode, on every Python."""
+"""Every part of kvnode accepts the certificates that Go programs accept, on every Python version."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.usefixtures("python_313")
 
 @pytest.fixture(params=["as it is", "as from 3.13 on"])
 def python_313(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also run with what ``create_default_context`` sets from Python 3.13 on."""
+    """Also run with the strict defaults that ``create_default_context`` has since Python 3.13."""
     if request.param == "as it is":
         return
     original = ssl.create_default_context
@@ -41,11 +41,11 @@ def python_313(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(ssl, "create_default_context", strict)
 
 
-class Made(NamedTuple):
-    """Paths."""
+class CertificateFiles(NamedTuple):
+    """Paths of a generated certificate, its key and its CA."""
 
     trusted: str
-    """What a client is given: ``ca.crt``."""
+    """The CA file that clients trust: ``ca.crt``."""
     cert: str
     key: str
 
@@ -58,7 +58,7 @@ EC = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
 
 
 def sign(folder: Path, name: str, issuer: str, extensions: Sequence[str]) -> None:
-    """Make ``name.crt`` and its key, signed by ``issuer.crt``."""
+    """Create ``name.crt`` and its key, signed by ``issuer.crt``."""
     (folder / "extensions").write_text("\n".join(extensions))
     openssl(folder, "req", *EC, "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", "csr")
     openssl(
@@ -67,18 +67,18 @@ def sign(folder: Path, name: str, issuer: str, extensions: Sequence[str]) -> Non
     )  # fmt: skip
 
 
-def plain(folder: Path) -> Made:
-    """A CA as ``openssl req -x509`` makes it: no key usage."""
+def plain(folder: Path) -> CertificateFiles:
+    """Create a CA without key usage, as ``openssl req -x509`` does."""
     openssl(
         folder, "req", "-x509", *EC, "-subj", "/CN=ca", "-days", "2", "-keyout", "ca.key", "-out",
         "ca.crt",
     )  # fmt: skip
     sign(folder, "node", "ca", ["subjectAltName=IP:127.0.0.1"])
-    return Made(*(str(folder / name) for name in ("ca.crt", "node.crt", "node.key")))
+    return CertificateFiles(*(str(folder / name) for name in ("ca.crt", "node.crt", "node.key")))
 
 
-def bare(folder: Path) -> Made:
-    """Neither key usage nor key identifiers anywhere."""
+def bare(folder: Path) -> CertificateFiles:
+    """Create certificates without key usage and key identifiers."""
     (folder / "cnf").write_text(
         "[req]\ndistinguished_name=dn\nx509_extensions=ca\n[dn]\n[ca]\nbasicConstraints=CA:true\n"
     )
@@ -87,26 +87,28 @@ def bare(folder: Path) -> Made:
         "ca.key", "-out", "ca.crt",
     )  # fmt: skip
     sign(folder, "node", "ca", ["subjectAltName=IP:127.0.0.1"])
-    return Made(*(str(folder / name) for name in ("ca.crt", "node.crt", "node.key")))
+    return CertificateFiles(*(str(folder / name) for name in ("ca.crt", "node.crt", "node.key")))
 
 
-def intermediate(folder: Path) -> Made:
-    """The clients know the intermediate alone, not its root."""
+def intermediate(folder: Path) -> CertificateFiles:
+    """Create a chain in which clients trust the intermediate but not its root."""
     plain(folder)
     sign(folder, "middle", "ca", ["basicConstraints=critical,CA:true"])
     sign(folder, "node", "middle", ["subjectAltName=IP:127.0.0.1"])
-    return Made(*(str(folder / name) for name in ("middle.crt", "node.crt", "node.key")))
+    return CertificateFiles(
+        *(str(folder / name) for name in ("middle.crt", "node.crt", "node.key"))
+    )
 
 
 @pytest.fixture(params=[plain, bare, intermediate], ids=lambda make: make.__name__)
-def made(request: pytest.FixtureRequest, tmp_path: Path) -> Made:
-    make: Callable[[Path], Made] = request.param
+def made(request: pytest.FixtureRequest, tmp_path: Path) -> CertificateFiles:
+    make: Callable[[Path], CertificateFiles] = request.param
     return make(tmp_path)
 
 
 @asynccontextmanager
-async def serving(made: Made) -> AsyncIterator[int]:
-    """Answer everything with ``true`` over HTTPS."""
+async def serving(made: CertificateFiles) -> AsyncIterator[int]:
+    """Respond to every HTTPS request with ``true``."""
 
     async def answer(_request: web.BaseRequest) -> web.Response:
         return web.Response(text="true", headers={"X-Kvnode-Node": "n"})
@@ -123,7 +125,7 @@ async def serving(made: Made) -> AsyncIterator[int]:
         await runner.cleanup()
 
 
-async def test_the_client_trusts_it(made: Made) -> None:
+async def test_client_accepts_the_certificate(made: CertificateFiles) -> None:
     async with (
         serving(made) as port,
         KvnodeClient(f"https://127.0.0.1:{port}", tls=ClientTls(ca_file=made.trusted)) as kv,
@@ -131,19 +133,19 @@ async def test_the_client_trusts_it(made: Made) -> None:
         assert await kv.put("a", "1")
 
 
-async def test_a_client_that_is_told_no_ca_trusts_the_systems(
-    made: Made, monkeypatch: pytest.MonkeyPatch
+async def test_client_without_a_ca_file_trusts_the_system_cas(
+    made: CertificateFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", made.trusted)
     async with serving(made) as port, KvnodeClient(f"https://127.0.0.1:{port}") as kv:
         assert await kv.put("a", "1")
 
 
-async def test_checks_of_services_trust_the_systems(
-    made: Made, monkeypatch: pytest.MonkeyPatch
+async def test_health_checks_trust_the_system_cas(
+    made: CertificateFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", made.trusted)
-    runner = CheckRunner(None, "n")  # type: ignore[arg-type]  # a probe asks it nothing
+    runner = CheckRunner(None, "n")  # type: ignore[arg-type]  # unused by a probe
     async with serving(made) as port:
         definition = CheckDefinition(http=f"https://127.0.0.1:{port}/")
         check = Check("n", "c", name="c", type="http", definition=definition)
@@ -152,13 +154,13 @@ async def test_checks_of_services_trust_the_systems(
     assert found.status == PASSING, found.output
 
 
-def test_nodes_accept_each_other_with_it(made: Made) -> None:
+def test_peers_accept_the_certificate(made: CertificateFiles) -> None:
     contexts = build(TlsFiles(cert=made.cert, key=made.key, ca=made.trusted))
     assert "127.0.0.1" in contexts.leaf.names
 
 
-async def test_the_api_server_is_trusted(made: Made, tmp_path: Path) -> None:
-    """And neither another CA's nor one for another name."""
+async def test_the_api_server_is_trusted(made: CertificateFiles, tmp_path: Path) -> None:
+    """A certificate from another CA or for another name is still rejected."""
     (tmp_path / "token").write_text("t")
     (tmp_path / "namespace").write_text("default")
     shutil.copy(made.trusted, tmp_path / "account.crt")
@@ -169,7 +171,8 @@ async def test_the_api_server_is_trusted(made: Made, tmp_path: Path) -> None:
             url = f"https://{host}:{port}"
             return ApiServer(Config(kubernetes_api=url, kubernetes_credentials=str(tmp_path)))
 
-        with pytest.raises(ApiServerFailed, match="status 200"):  # no object: but it was heard
+        # the connection works; only the body is wrong
+        with pytest.raises(ApiServerFailed, match="status 200"):
             await api("127.0.0.1").call("GET", "/api")
         with pytest.raises(ApiServerFailed, match="not the API server"):
             await api("localhost").call("GET", "/api")
@@ -179,7 +182,7 @@ async def test_the_api_server_is_trusted(made: Made, tmp_path: Path) -> None:
             await api("127.0.0.1").call("GET", "/api")
 
 
-async def test_names_and_chains_are_still_checked(made: Made, tmp_path: Path) -> None:
+async def test_names_and_chains_are_still_checked(made: CertificateFiles, tmp_path: Path) -> None:
     (tmp_path / "other").mkdir()
     other = plain(tmp_path / "other")
     async with serving(made) as port:
@@ -193,7 +196,7 @@ async def test_names_and_chains_are_still_checked(made: Made, tmp_path: Path) ->
                     await kv.get("a")
 
 
-async def test_scaling_is_known_where_the_ca_has_no_key_usage(tmp_path: Path) -> None:
+async def test_statefulset_size_is_read_if_the_ca_has_no_key_usage(tmp_path: Path) -> None:
     async with StandIn(tmp_path) as api:
         api.statefulset("kv", 3)
         account = api.account("kv", ("get", "statefulsets", "kv"))
@@ -203,8 +206,8 @@ async def test_scaling_is_known_where_the_ca_has_no_key_usage(tmp_path: Path) ->
         assert (await ApiServer(settings).scale()).replicas == 3
 
 
-def test_no_context_is_made_elsewhere() -> None:
-    """One made without these rules works on this Python and fails on the next."""
+def test_all_contexts_are_created_in_one_module() -> None:
+    """A context without these settings could work on one Python version and fail on the next."""
     package = Path(__file__).parents[2] / "kvnode"
     makers = ("ssl.SSLContext(", "create_default_context(", "ssl=True")
     found = {

@@ -1,4 +1,4 @@
-"""TLS on accepted connections, on both loops: each side ends apart, and nothing is cut or left behind."""
+"""Server-side TLS on asyncio and uvloop: half-close works, and no data is truncated."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def run(request: pytest.FixtureRequest) -> Run:
 
 
 class Application(asyncio.Protocol):
-    """Notes what happens; its test answers."""
+    """Records protocol events. The test writes the responses."""
 
     def __init__(self) -> None:
         self.received = b""
@@ -41,7 +41,7 @@ class Application(asyncio.Protocol):
             self.transport.pause_reading()
 
     def eof_received(self) -> bool:
-        assert not self.ended.is_set(), "told twice"
+        assert not self.ended.is_set(), "EOF was delivered twice"
         self.ended.set()
         return True
 
@@ -54,7 +54,7 @@ class Application(asyncio.Protocol):
 async def serve(
     files: Files, application: Application, *, shutdown_timeout_s: float = 5.0, verify: bool = False
 ) -> AsyncIterator[tuple[int, list[Refusal]]]:
-    """Serve one application on a port; yield the port and who was refused."""
+    """Serve one application. Yield the port and the list of rejected connections."""
     contexts = build(TlsFiles(cert=files.cert, key=files.key, ca=files.ca, verify_clients=verify))
     refused: list[Refusal] = []
     listener = TlsListener(
@@ -79,7 +79,7 @@ def trusting(files: Files) -> ssl.SSLContext:
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize("closing", CLOSINGS)
-def test_a_client_that_closed_its_side_gets_its_answer(
+def test_half_closed_client_gets_its_response(
     run: Run, files: Files, closing: str, version: ssl.TLSVersion
 ) -> None:
     async def scenario() -> None:
@@ -99,7 +99,7 @@ def test_a_client_that_closed_its_side_gets_its_answer(
     run(scenario())
 
 
-def test_the_end_waits_for_an_application_that_has_paused(run: Run, files: Files) -> None:
+def test_eof_is_deferred_while_reading_is_paused(run: Run, files: Files) -> None:
     async def scenario() -> None:
         application = Application()
         application.pauses = True
@@ -121,7 +121,7 @@ def test_the_end_waits_for_an_application_that_has_paused(run: Run, files: Files
     run(scenario())
 
 
-def test_what_follows_the_end_is_thrown_away(run: Run, files: Files) -> None:
+def test_data_after_close_notify_is_discarded(run: Run, files: Files) -> None:
     async def scenario() -> None:
         application = Application()
         async with (
@@ -140,7 +140,7 @@ def test_what_follows_the_end_is_thrown_away(run: Run, files: Files) -> None:
     run(scenario())
 
 
-def test_closing_cuts_nothing_that_a_slow_client_still_takes(run: Run, files: Files) -> None:
+def test_close_does_not_truncate_the_response_to_a_slow_client(run: Run, files: Files) -> None:
     async def scenario() -> None:
         application = Application()
         sent = b"a" * 8_000_000
@@ -159,7 +159,7 @@ def test_closing_cuts_nothing_that_a_slow_client_still_takes(run: Run, files: Fi
     run(scenario())
 
 
-def test_a_client_that_never_closes_is_closed(run: Run, files: Files) -> None:
+def test_client_that_never_closes_is_disconnected(run: Run, files: Files) -> None:
     async def scenario() -> None:
         application = Application()
         async with (
@@ -174,7 +174,7 @@ def test_a_client_that_never_closes_is_closed(run: Run, files: Files) -> None:
     run(scenario())
 
 
-def test_a_record_that_was_changed_ends_the_connection(run: Run, files: Files) -> None:
+def test_tampered_record_closes_the_connection(run: Run, files: Files) -> None:
     async def scenario() -> None:
         application = Application()
         async with (
@@ -190,7 +190,7 @@ def test_a_record_that_was_changed_ends_the_connection(run: Run, files: Files) -
     run(scenario())
 
 
-def test_a_refused_client_is_told_why(run: Run, files: Files, tmp_path) -> None:
+def test_rejected_client_receives_a_tls_alert(run: Run, files: Files, tmp_path) -> None:
     other = Files(tmp_path / "other")
     other.issue("second", hosts=(), server=False)
 

@@ -1,4 +1,4 @@
-"""A handler that remembers everything, and nodes on loopback that end with the test."""
+"""Fixtures: a handler that records every callback, and loopback nodes that are closed after each test."""
 
 import asyncio
 import random
@@ -21,7 +21,7 @@ QUICK = TransportSettings(
 
 
 class Recorder:
-    """A driver that only takes notes. ``changed`` is set at each call."""
+    """A driver that records its callbacks and sets ``changed`` on each one."""
 
     def __init__(self) -> None:
         self.messages: list[tuple[Hello, Message]] = []
@@ -103,7 +103,7 @@ class Recorder:
 
 
 class Node:
-    """A transport with its recorder. Not derived from it: compiled classes allow no others below them."""
+    """A transport and its recorder. It is a wrapper because compiled classes cannot be subclassed."""
 
     def __init__(self, transport: TcpTransport, recorder: Recorder) -> None:
         vars(self).update(transport=transport, recorder=recorder)
@@ -145,12 +145,12 @@ async def until(condition: Callable[[], Any], timeout_s: float = 8.0) -> None:
 
 
 def ask(transport: Any, to: str, method: str = "m", payload: Any = None, timeout_s: float = 5.0):
-    """``request`` as a future of ``(value, error)``."""
+    """Call ``request`` and return a future of ``(value, error)``."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     transport.request(
         NodeId(to), method, payload, timeout_s, lambda v, e: future.set_result((v, e))
     )
-    assert not future.done(), "a completion never comes from inside the call"
+    assert not future.done(), "the callback must not run inside the call"
     return future
 
 
@@ -159,12 +159,12 @@ def ask_address(transport: Any, address: str, payload: Any = None, timeout_s: fl
     transport.request_address(
         address, "m", payload, timeout_s, lambda v, e: future.set_result((v, e))
     )
-    assert not future.done(), "a completion never comes from inside the call"
+    assert not future.done(), "the callback must not run inside the call"
     return future
 
 
 class Net:
-    """Starts nodes and waits for things."""
+    """Starts and connects nodes on loopback."""
 
     quick = QUICK
     hello = staticmethod(make_hello)
@@ -189,7 +189,7 @@ class Net:
         return node
 
     async def pair(self, **kwargs: Any) -> tuple[Node, Node]:
-        """Nodes a and b, connected both ways."""
+        """Start the nodes a and b, and connect them in both directions."""
         a, b = await self.start("a", **kwargs), await self.start("b", **kwargs)
         self.connect(a, b)
         await until(lambda: a.connected() == {"b": True} and b.connected() == {"a": True})
@@ -202,7 +202,7 @@ class Net:
 
 @pytest.fixture
 async def net() -> AsyncIterator[Net]:
-    """Nodes on loopback; all are closed at the end."""
+    """Provide a ``Net`` and close all its nodes after the test."""
     network = Net()
     yield network
     for node in network.nodes:
@@ -211,5 +211,5 @@ async def net() -> AsyncIterator[Net]:
 
 @pytest.fixture
 def net_tools() -> Any:
-    """The helpers alone, for tests that run a loop of their own."""
+    """Provide the helpers without an event loop, for tests that run their own."""
     return SimpleNamespace(hello=make_hello, until=until, ask=ask, quick=QUICK, Recorder=Recorder)

@@ -1,10 +1,10 @@
-"""A transport inside one process, over any ``Scheduler``.
+"""An in-process transport that runs on any ``Scheduler``.
 
-``MemoryNetwork`` carries values between the ``MemoryTransport`` objects attached to it, each after the
-same delay and in order, so that a run on a virtual clock is the same every time. Everything passes
-through the wire's codec: what works here is plain data and survives a socket. The rules of who may
-talk to whom are the same as over TCP (``handshake``). There are no lanes and no faults, except that
-``MemoryNetwork.cut`` separates two nodes, as a cable would.
+``MemoryNetwork`` delivers messages between its ``MemoryTransport`` objects in order and with a fixed
+delay, so a run on a virtual clock is deterministic. Everything passes through the wire codec, so a
+payload that works here also works over a socket. Peers are accepted by the same rules as over TCP
+(``admission``). There are no lanes, and the only fault is ``MemoryNetwork.cut``, which partitions two
+nodes.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ from kvnode.transport.requests import Responder
 
 
 class MemoryNetwork:
-    """Everybody who can be reached, by address."""
+    """The reachable transports, by address."""
 
     def __init__(self, scheduler: Scheduler, delay_s: float = 0.0) -> None:
-        """``delay_s`` seconds for every hop; 0 is the next turn of the scheduler."""
+        """Create the network. Each hop takes ``delay_s``; 0 means the scheduler's next iteration."""
         self.scheduler = scheduler
         self.delay_s = delay_s
         self.by_address: dict[str, MemoryTransport] = {}
         self._cuts: set[tuple[NodeId, NodeId]] = set()
 
     def cut(self, one: NodeId, other: NodeId) -> None:
-        """Let nothing through between two nodes, in both directions."""
+        """Partition two nodes from each other, in both directions."""
         self._cuts |= {(one, other), (other, one)}
         for here, there in ((one, other), (other, one)):
             for transport in self.by_address.values():
@@ -54,11 +54,11 @@ class MemoryNetwork:
         self._cuts.clear()
 
     def is_cut(self, one: NodeId, other: NodeId) -> bool:
-        """Whether the two are separated."""
+        """Whether two nodes are partitioned."""
         return (one, other) in self._cuts
 
     def later(self, callback: Callable[..., object], *args: Any) -> None:
-        """One hop of the network."""
+        """Run ``callback`` after the delay of one hop."""
         if self.delay_s > 0:
             self.scheduler.call_later(self.delay_s, callback, *args)
         else:
@@ -69,15 +69,15 @@ class MemoryTransport:
     """A ``kvnode.ports.Transport`` for one node of a ``MemoryNetwork``.
 
     Attributes:
-        handler: The driver; set before ``start``.
-        is_removed: Which incarnations the cluster has removed (RC-47).
-        is_rolled_back: Whose volume is an old copy (RC-54).
+        handler: The driver. Must be set before ``start``.
+        is_removed: Whether a node id was removed from the cluster (RC-47).
+        is_rolled_back: Whether a peer runs on an old copy of its volume (RC-54).
     """
 
     def __init__(
         self, network: MemoryNetwork, hello: Hello, handler: TransportHandler | None = None
     ) -> None:
-        """Make a transport that is not reachable yet."""
+        """Create the transport. It is unreachable until ``start`` is called."""
         self.network = network
         self.handler = handler
         self.is_removed: Callable[[NodeId], bool] = lambda _: False
@@ -92,13 +92,13 @@ class MemoryTransport:
         self._up = False
 
     def start(self) -> None:
-        """Become reachable at ``hello.address``; a former node there is forgotten."""
+        """Become reachable at ``hello.address``, replacing any previous node there."""
         assert self.handler is not None, "the handler must be set before start"
         self._up = True
         self.network.by_address[self._hello.address] = self
 
     def close(self) -> None:
-        """Become unreachable; everything that waits fails in a later turn."""
+        """Become unreachable. Pending operations fail in a later iteration."""
         self._up = False
         if self.network.by_address.get(self._hello.address) is self:
             del self.network.by_address[self._hello.address]
@@ -111,7 +111,7 @@ class MemoryTransport:
 
     @property
     def hello(self) -> Hello:
-        """How this node introduces itself; setting it tells every peer."""
+        """This node's ``Hello``. Setting it notifies every peer."""
         return self._hello
 
     @hello.setter
@@ -160,7 +160,7 @@ class MemoryTransport:
             target = None
 
         def answered(value: Any, error: KvnodeError | None) -> None:
-            assert target is not None or error is not None, "nobody answers without being there"
+            assert target is not None or error is not None, "a response needs a target"
             done(None if error or target is None else (target.hello, value), error)
 
         self._request(target, Lane.ASK, method, payload, timeout_s, answered)
@@ -173,7 +173,7 @@ class MemoryTransport:
         next_chunk: Callable[[Done[bytes]], None],
         done: Callable[[KvnodeError | None], None],
     ) -> None:
-        """See ``kvnode.ports.Transport``. One chunk is under way at a time."""
+        """See ``kvnode.ports.Transport``. One chunk is in flight at a time."""
         target = self._find(to)
         if target is None or to in self._streaming:
             error = PeerUnreachable(f"not connected to {to}, or busy", took_effect="no")
@@ -181,7 +181,7 @@ class MemoryTransport:
             return
 
         def finish(error: KvnodeError | None) -> None:
-            # The stream's own end may come after it was given up: it is over once.
+            # The stream may finish after it was aborted; report only the first outcome.
             if self._streaming.get(to) is finish:
                 del self._streaming[to]
                 done(error)
@@ -197,7 +197,7 @@ class MemoryTransport:
     # --- the network's side -----------------------------------------------------------------------
 
     def receive(self, sender: Hello, frame: bytes) -> None:
-        """Raft messages arrive."""
+        """Deliver a frame of Raft messages to the driver."""
         if not self.admits(sender, Lane.FAST) or not self.listens_to(sender):
             return
         messages = [decode_message(raw) for raw in unpack_frame(frame[HEADER_BYTES:])[1:]]
@@ -207,7 +207,7 @@ class MemoryTransport:
     def receive_request(
         self, sender: Hello, lane: Lane, frame: bytes, back: Callable[[bytes], None]
     ) -> None:
-        """A request arrives; ``back`` carries the packed answer."""
+        """Deliver a request to the driver. ``back`` sends the packed response."""
         if not self.admits(sender, lane):
             error = PeerUnreachable("refused", took_effect="no")
             self.network.later(back, pack_frame((framing.FAILURE, *encode_error(error))))
@@ -226,7 +226,7 @@ class MemoryTransport:
         self.handler.on_request(sender, method, payload, responder.reply, responder.fail)
 
     def admits(self, sender: Hello, lane: Lane) -> bool:
-        """Judge the sender, and report it to the driver when its introduction is news."""
+        """Return whether the sender is accepted, and report a changed ``Hello`` to the driver."""
         if not self._up or self.network.is_cut(sender.node_id, self._hello.node_id):
             return False
         refusal = judge(
@@ -248,14 +248,14 @@ class MemoryTransport:
         return True
 
     def listens_to(self, sender: Hello) -> bool:
-        """Whether Raft messages of the sender count."""
+        """Whether the sender's Raft messages are delivered."""
         if self._hello.cluster_id:
             return sender.cluster_id == self._hello.cluster_id
         assert self.handler is not None, "started"
         return bool(sender.cluster_id) and self.handler.accepts_cluster(sender)
 
     def lost(self, node_id: NodeId) -> None:
-        """The connection with a node is gone."""
+        """Handle the loss of the connection to a node."""
         self._told.pop(node_id, None)
         finish = self._streaming.get(node_id)
         if finish is not None:
@@ -264,7 +264,7 @@ class MemoryTransport:
             self.network.scheduler.call_soon(self.handler.on_unreachable, node_id)
 
     def told(self, refusal: Refusal, cluster_id: str) -> None:
-        """A node refuses us because we were removed, or because our volume is an old copy."""
+        """Handle a peer's rejection of this node as removed or rolled back."""
         if self._up and cluster_id and self._hello.cluster_id in ("", cluster_id):
             assert self.handler is not None, "started"
             if refusal is Refusal.REMOVED:
@@ -272,7 +272,7 @@ class MemoryTransport:
             else:
                 self.handler.on_rolled_back()
 
-    # --- inside -----------------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------------
 
     def _refuse(self, sender: Hello, refusal: Refusal) -> None:
         if refusal in {Refusal.REMOVED, Refusal.ROLLED_BACK}:
@@ -281,7 +281,7 @@ class MemoryTransport:
                 self.network.later(origin.told, refusal, self._hello.cluster_id)
 
     def _find(self, node_id: NodeId) -> MemoryTransport | None:
-        """The peer, when one of its addresses answers as it."""
+        """Return the peer if it is reachable at one of its addresses."""
         if not self._up or self.network.is_cut(self._hello.node_id, node_id):
             return None
         for address in self._peers.get(node_id, ()):
@@ -338,7 +338,7 @@ class MemoryTransport:
 
 
 class _MemoryStream:
-    """One snapshot on its way: chunk, wait for the receiver, next chunk."""
+    """A snapshot stream that waits for the receiver after each chunk."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Who may talk to whom."""
+"""The rules for accepting a peer connection."""
 
 from kvnode.net.cluster_ids import new_successor_id
 from kvnode.ports import Hello
@@ -14,10 +14,10 @@ def verdict(theirs, *, ours=OURS, lane=Lane.FAST, expected="", removed=False):
     return None if found is None else found[0]
 
 
-def test_a_member_that_is_too_old_for_its_cluster_may_only_ask():
+def test_member_below_the_cluster_level_may_use_only_the_ask_lane():
     ours = OURS._replace(level=1, cluster_level=1, version="0.2.0")
     assert verdict(THEIRS, ours=ours) is Refusal.PROTOCOL
-    assert verdict(ours, ours=THEIRS) is Refusal.PROTOCOL, "who is too old sees it, too"
+    assert verdict(ours, ours=THEIRS) is Refusal.PROTOCOL, "the old node must reject it too"
     assert verdict(THEIRS, ours=ours, lane=Lane.ASK) is None
     assert verdict(THEIRS._replace(level=1), ours=ours) is None
     _, why = judge(ours, THEIRS, lane=Lane.BULK, expected="", removed=False)
@@ -25,8 +25,8 @@ def test_a_member_that_is_too_old_for_its_cluster_may_only_ask():
     assert "only kvnode 0.2.0 or newer" in why
 
 
-def test_the_rules_of_who_may_talk():
-    """RC-47, RC-49 … RC-55, in one table."""
+def test_peer_is_checked_for_identity_protocol_cluster_and_removal():
+    """RC-47, RC-49 to RC-55."""
     assert verdict(THEIRS) is None
     assert verdict(THEIRS, expected="b") is None
     assert verdict(THEIRS, expected="x") is Refusal.IDENTITY
@@ -39,8 +39,8 @@ def test_the_rules_of_who_may_talk():
     assert verdict(THEIRS._replace(cluster_id="d"), removed=True) is Refusal.CLUSTER
 
 
-def test_meeting_oneself():
-    """Asking oneself works; one's own id elsewhere is a cloned data directory (RC-52)."""
+def test_connection_with_the_own_node_id_is_accepted_only_as_a_request_to_itself():
+    """The same node id at another address indicates a cloned data directory (RC-52)."""
     assert verdict(OURS) is Refusal.SELF
     assert verdict(OURS, lane=Lane.ASK) is None
     assert verdict(OURS._replace(boot=4)) is Refusal.OLD_BOOT
@@ -48,7 +48,7 @@ def test_meeting_oneself():
     assert verdict(OURS._replace(address="x:1"), lane=Lane.ASK) is Refusal.DUPLICATE
 
 
-def test_a_listener_that_is_somebody_else_says_so():
+def test_listener_rejects_a_dialer_that_expects_another_node():
     assert misdirected(OURS, Greeting(THEIRS, Lane.FAST, "a")) is None
     assert misdirected(OURS, Greeting(THEIRS, Lane.FAST, "")) is None
     found = misdirected(OURS, Greeting(THEIRS, Lane.FAST, "x"))
@@ -67,8 +67,8 @@ def test_only_the_newest_process_of_a_node_is_admitted():
     assert refusal[0] is Refusal.OLD_BOOT
 
 
-def test_one_process_at_two_addresses_is_a_fault_while_both_are_there():
-    """RC-52; once the first is gone it may simply have moved."""
+def test_same_boot_at_two_addresses_is_rejected_while_both_are_connected():
+    """RC-52. Once the first connection is closed, the node may simply have moved."""
     boots = Boots()
     clone = THEIRS._replace(address="elsewhere:1")
     assert boots.enter(THEIRS) is None
@@ -81,8 +81,8 @@ def test_one_process_at_two_addresses_is_a_fault_while_both_are_there():
     assert boots.enter(clone) is not None
 
 
-def test_the_memory_of_boot_numbers_is_bounded():
-    """RC-67: node ids come from whoever connects. Connected ones are forgotten last."""
+def test_number_of_tracked_boot_numbers_is_limited():
+    """RC-67: any client can send new node ids. Connected nodes are evicted last."""
     boots = Boots()
     assert boots.enter(THEIRS) is None
     for number in range(BOOTS_MAX + 5):
@@ -96,7 +96,7 @@ def test_the_memory_of_boot_numbers_is_bounded():
     assert len(boots._seen) == BOOTS_MAX
 
 
-def test_every_node_of_a_recovered_cluster_tells_an_old_node_what_to_do() -> None:
+def test_recovered_cluster_rejects_an_old_node_with_recovery_advice() -> None:
     ours = OURS._replace(cluster_id=new_successor_id(THEIRS.cluster_id))
     assert misdirected(ours, Greeting(THEIRS, Lane.FAST, "a lost server")) is None
     found = judge(ours, THEIRS, lane=Lane.FAST, expected="", removed=False)

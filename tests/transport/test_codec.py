@@ -74,8 +74,8 @@ def over_the_wire(raw):
 
 
 @given(MESSAGES)
-def test_every_message_comes_back_as_it_went(message):
-    """Equal, and of the very same types: the core compares and asserts on them."""
+def test_every_message_round_trips(message):
+    """The types must be identical too, because the core relies on them."""
     back = decode_message(over_the_wire(encode_message(message)))
     assert back == message
     assert type(back) is type(message)
@@ -86,7 +86,7 @@ def test_every_message_comes_back_as_it_went(message):
 
 def test_every_message_class_has_its_own_tag():
     assert set(TAGS) == set(get_args(Message))
-    assert sorted(TAGS.values()) == list(range(1, len(TAGS) + 1)), "numbers on the wire stay"
+    assert sorted(TAGS.values()) == list(range(1, len(TAGS) + 1)), "tags must be stable"
 
 
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.binary()
@@ -106,8 +106,8 @@ def test_arbitrary_values_give_a_message_or_a_protocol_error(raw):
 
 
 @given(MESSAGES, st.data())
-def test_one_damaged_field_never_yields_wrong_types(message, data):
-    """Whatever is accepted is what the core's types promise."""
+def test_one_corrupt_field_never_yields_wrong_types(message, data):
+    """Every accepted message has the types that the core expects."""
     raw = list(encode_message(message))
     raw[data.draw(st.integers(0, len(raw) - 1))] = data.draw(RAW)
     try:
@@ -132,14 +132,14 @@ GOOD = (5, 2, 1, b"x")
         append(((6, 2, 1, b"x"),)),  # a gap after prev
         append((GOOD, GOOD)),  # the same index twice
         append((GOOD, (7, 2, 1, b"x"))),  # a gap
-        append(((5, 1, 1, b"x"),)),  # the term falls
-        append(((5, 4, 1, b"x"),)),  # above the leader's
-        append(((5, 3, 1, b"x"), (6, 2, 1, b"x"))),  # falls later
-        append(((5, 2, 9, b"x"),)),  # unknown kind (RC-29 is the core's; this is no kind at all)
-        append(((5, 2, 1, "x"),)),  # text
-        append(((5, 2, 1),)),  # short
-        append(((5, 2, 1, b"x", 0),)),  # long
-        append(((5, 2, 2, b"no json"),)),  # no membership
+        append(((5, 1, 1, b"x"),)),  # the term decreases
+        append(((5, 4, 1, b"x"),)),  # a term above the leader's
+        append(((5, 3, 1, b"x"), (6, 2, 1, b"x"))),  # the term decreases later
+        append(((5, 2, 9, b"x"),)),  # invalid entry kind
+        append(((5, 2, 1, "x"),)),  # a string instead of bytes
+        append(((5, 2, 1),)),  # too few fields
+        append(((5, 2, 1, b"x", 0),)),  # too many fields
+        append(((5, 2, 2, b"no json"),)),  # malformed membership
         append(((5, 2, 2, b"[" * 100_000),)),  # a membership that would exhaust a parser's stack
         append((b"abcd",)),
         append({}),
@@ -152,7 +152,7 @@ GOOD = (5, 2, 1, b"x")
         (TAGS[AppendEntries], "", "b", 1, (0, 0), (), 0),
         (TAGS[AppendEntries], "a" * 65, "b", 1, (0, 0), (), 0),
         (TAGS[AppendEntries], b"a", "b", 1, (0, 0), (), 0),
-        (TAGS[VoteReply], "a", "b", 1, 1),  # a number where a truth value belongs
+        (TAGS[VoteReply], "a", "b", 1, 1),  # a number instead of a boolean
         (TAGS[VoteReply], "a", "b", 1),
         (0, "a", "b", 1),
         (True, "a", "b", 1),
@@ -160,13 +160,13 @@ GOOD = (5, 2, 1, b"x")
         None,
     ],
 )
-def test_impossible_messages_are_refused(raw):
+def test_invalid_messages_are_rejected(raw):
     with pytest.raises(RemoteProtocolError):
         decode_message(raw)
 
 
 def test_values_that_only_compare_equal_do_not_enter_the_log():
-    """True == 1 and 5.0 == 5, but a log that holds them is not the same bytes."""
+    """True == 1 and 5.0 == 5, but they would be encoded differently in the log."""
     message = decode_message(append(((5.0, 2.0, True, b"x"),)))
     assert isinstance(message, AppendEntries)
     assert [type(field) for field in message.entries[0]] == [int, int, EntryKind, bytes]
@@ -188,8 +188,8 @@ ERRORS = [
 
 
 @pytest.mark.parametrize("kind", ERRORS)
-def test_every_error_crosses_the_wire_without_stopping_the_asker(kind):
-    """Their failed disk must never look like ours."""
+def test_peer_error_never_stops_the_requesting_node(kind):
+    """A peer's disk failure must never look like a local one."""
     made = {
         NotLeader: lambda: NotLeader("leader-1"),
         errors.Compacted: lambda: errors.Compacted(1, 2, 3),
@@ -209,7 +209,7 @@ def test_every_error_crosses_the_wire_without_stopping_the_asker(kind):
         assert back.took_effect == "unknown"
 
 
-def test_an_error_that_a_newer_peer_invented_keeps_what_it_says():
+def test_unknown_error_class_keeps_its_name_and_outcome():
     back = decode_error(("QuotaExceeded", "too much", "no", ""))
     assert isinstance(back, PeerUnreachable)
     assert back.took_effect == "no"
@@ -217,6 +217,6 @@ def test_an_error_that_a_newer_peer_invented_keeps_what_it_says():
 
 
 @given(st.lists(RAW, max_size=6).map(tuple))
-def test_arbitrary_errors_are_decoded_or_refused(raw):
+def test_arbitrary_errors_are_decoded_or_rejected(raw):
     with contextlib.suppress(RemoteProtocolError):
         assert isinstance(decode_error(raw), errors.KvnodeError)

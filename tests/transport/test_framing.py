@@ -28,7 +28,7 @@ def feed_all(decoder: FrameDecoder, pieces: list[bytes]) -> list[bytes]:
 
 @given(st.lists(st.binary(min_size=1, max_size=300)), st.lists(st.integers(0, 10_000)))
 def test_any_split_of_the_stream_gives_the_same_frames(bodies, places):
-    """TCP has no message borders."""
+    """TCP does not preserve message boundaries."""
     stream = b"".join(struct.pack("!I", len(body)) + body for body in bodies)
     decoder = FrameDecoder()
     assert feed_all(decoder, cut(stream, places)) == bodies
@@ -37,8 +37,8 @@ def test_any_split_of_the_stream_gives_the_same_frames(bodies, places):
 
 @given(st.binary(max_size=8) | st.binary(max_size=300).map(lambda body: pack_frame((6, body))))
 @example(struct.pack("!I", 3) + b"abc")
-def test_a_whole_frame_is_known_at_once(data):
-    """It is not fed to the decoder then."""
+def test_is_whole_recognizes_exactly_one_frame(data):
+    """Such data bypasses ``feed``."""
     decoder = FrameDecoder(200)
     try:
         expected = len(list(FrameDecoder(200).feed(data + data))) == 2
@@ -50,7 +50,7 @@ def test_a_whole_frame_is_known_at_once(data):
 
 
 @given(st.lists(PLAIN))
-def test_frames_come_back_as_they_went(values):
+def test_frames_round_trip(values):
     frame = (7, *values)
     (body,) = FrameDecoder().feed(pack_frame(frame))
     assert unpack_frame(body) == frame
@@ -58,7 +58,7 @@ def test_frames_come_back_as_they_went(values):
 
 @given(st.binary(max_size=2000), st.lists(st.integers(0, 2000)))
 def test_arbitrary_bytes_give_frames_or_a_protocol_error(data, places):
-    """Whoever scans ports must not crash a node, whatever is sent and however it is cut."""
+    """A port scanner must not crash a node, whatever it sends and however the bytes are split."""
 
     def run(pieces):
         seen = []
@@ -76,7 +76,7 @@ def test_arbitrary_bytes_give_frames_or_a_protocol_error(data, places):
 
 
 @given(st.binary(max_size=500))
-def test_arbitrary_bodies_are_decoded_or_refused(body):
+def test_arbitrary_bodies_are_decoded_or_rejected(body):
     try:
         frame = unpack_frame(body)
         assert type(frame[0]) is int
@@ -85,20 +85,20 @@ def test_arbitrary_bodies_are_decoded_or_refused(body):
         pass
 
 
-def test_a_frame_over_the_bound_is_refused_by_its_header_alone():
-    """Nothing is kept of it."""
+def test_oversized_frame_is_rejected_by_its_header():
+    """None of the frame is buffered."""
     decoder = FrameDecoder(100)
     with pytest.raises(RemoteProtocolError):
         list(decoder.feed(struct.pack("!I", 101)))
     assert len(decoder._kept) == 0
 
 
-def test_an_empty_frame_is_refused():
+def test_empty_frame_is_rejected():
     with pytest.raises(RemoteProtocolError):
         list(FrameDecoder().feed(bytes(4)))
 
 
-def test_good_frames_before_a_bad_one_count():
+def test_valid_frames_before_an_invalid_one_are_yielded():
     good = pack_frame((6,))
     frames = FrameDecoder(100).feed(good + b"\xff\xff\xff\xff")
     assert unpack_frame(next(frames)) == (6,)
@@ -106,8 +106,8 @@ def test_good_frames_before_a_bad_one_count():
         next(frames)
 
 
-def test_a_frame_in_single_bytes_costs_its_own_size():
-    """A slow writer of eight million one-byte pieces must not cost a list of them."""
+def test_frame_received_byte_by_byte_needs_only_its_own_size():
+    """The decoder must not keep a list of millions of one-byte pieces."""
     decoder = FrameDecoder()
     list(decoder.feed(struct.pack("!I", 50_000)))
     tracemalloc.start()
@@ -119,8 +119,8 @@ def test_a_frame_in_single_bytes_costs_its_own_size():
     assert [len(body) for body in decoder.feed(b"x")] == [50_000]
 
 
-def test_a_lying_array_header_costs_little():
-    """Each of 1,024 levels may announce an array: the bound on elements bounds what is reserved."""
+def test_forged_array_headers_use_limited_memory():
+    """Each of 1,024 nesting levels can declare an array, so the array limit caps the reserved memory."""
     body = (b"\xdd" + struct.pack("!I", framing.ARRAY_LEN_MAX)) * 2000
     tracemalloc.start()
     with pytest.raises(RemoteProtocolError):
@@ -135,21 +135,21 @@ def test_a_lying_array_header_costs_little():
 @pytest.mark.parametrize(
     "body",
     [
-        b"\x01",  # no array
+        b"\x01",  # not an array
         b"\x90",  # empty
-        b"\x91\xa1x",  # kind is text
-        b"\x91\xc3",  # kind is true
-        b"\x92\x01",  # cut off
-        b"\x91\x01\x01",  # something after it
+        b"\x91\xa1x",  # the kind is a string
+        b"\x91\xc3",  # the kind is a boolean
+        b"\x92\x01",  # truncated
+        b"\x91\x01\x01",  # trailing data
         b"\x92\x01\xd4\x05\x00",  # extension type
         b"\x92\x01\xd6\xff\x00\x00\x00\x00",  # timestamp
-        b"\x92\x01\xa1\xff",  # no UTF-8
-        b"\x91" * 1000 + b"\x01",  # deep, but an array of arrays: no kind
+        b"\x92\x01\xa1\xff",  # invalid UTF-8
+        b"\x91" * 1000 + b"\x01",  # nested arrays without a kind
         b"\x91" * 5000 + b"\x01",
         b"\x92\x01\x81\x90\x01",  # a map key that is an array
     ],
 )
-def test_what_is_no_frame_is_refused(body):
+def test_malformed_frame_is_rejected(body):
     with pytest.raises(RemoteProtocolError):
         check_plain(unpack_frame(body))
 
@@ -166,20 +166,20 @@ def test_payloads_are_plain_and_shallow():
 
 
 @pytest.mark.parametrize("value", [object(), 2**64, "\ud800", {1, 2}, [[]] * 1 + [object()]])
-def test_what_cannot_be_sent_is_our_bug_and_breaks_nothing(value):
-    """The packer is shared: a failed frame must not leave anything of it in the next one."""
+def test_unpackable_value_raises_and_does_not_affect_the_next_frame(value):
+    """The packer is shared, so a failed frame must leave nothing in its buffer."""
     with pytest.raises(LocalProtocolError):
         pack_frame((1, "left over", value))
     assert pack_frame((6,)) == b"\x00\x00\x00\x02\x91\x06"
 
 
-def test_a_frame_over_the_bound_is_not_sent():
+def test_oversized_frame_is_not_packed():
     with pytest.raises(LocalProtocolError):
         pack_frame((1, bytes(100)), 100)
 
 
-def test_http_is_told_by_name():
-    """Somebody gave the HTTP port to --retry-join, or the peer port to a browser."""
+def test_http_on_the_peer_port_gets_a_specific_error():
+    """This happens if --retry-join names the HTTP port, or a browser opens the peer port."""
     for data, why in (
         (b"HTTP/1.1 400 Bad Request\r\n", "HTTP port"),
         (b"GET / HTTP/1.1", "peer port"),

@@ -28,13 +28,13 @@ def over_the_wire(frame):
 
 
 @pytest.mark.parametrize("stopping", [False, True])
-def test_an_introduction_comes_back_as_it_went(stopping):
+def test_hello_round_trips(stopping):
     ours = OURS._replace(stopping=stopping)
     frame = over_the_wire(hello_frame(ours, Lane.SNAPSHOT, "b"))
     assert parse_hello(frame) == Greeting(ours, Lane.SNAPSHOT, "b")
 
 
-def test_an_older_build_says_nothing_of_stopping():
+def test_hello_without_the_stopping_field_is_not_stopping():
     frame = hello_frame(OURS._replace(stopping=True), Lane.BULK)[:18]
     assert not parse_hello(over_the_wire(frame)).hello.stopping
 
@@ -45,13 +45,13 @@ def test_version_0_2_0_reports_no_acl_mode():
     assert parse_hello(over_the_wire(frame[:19])).hello == OURS
 
 
-def test_fields_of_newer_builds_are_skipped():
-    """Rolling upgrades: new fields go to the end."""
+def test_fields_of_newer_versions_are_ignored():
+    """New fields are appended, which permits rolling upgrades."""
     frame = (*hello_frame(OURS, Lane.BULK), "new", 1)
     assert parse_hello(over_the_wire(frame)).hello == OURS
 
 
-def test_version_0_1_0_says_nothing_of_levels():
+def test_hello_of_version_0_1_0_gets_default_levels():
     newer = OURS._replace(level=3, cluster_level=2, version="0.4.0")
     frame = hello_frame(newer, Lane.BULK)
     assert parse_hello(over_the_wire(frame)).hello == newer
@@ -59,14 +59,14 @@ def test_version_0_1_0_says_nothing_of_levels():
 
 
 @given(st.lists(st.none() | st.booleans() | st.integers() | st.text() | st.binary(), max_size=14))
-def test_arbitrary_introductions_are_read_or_refused(fields):
+def test_arbitrary_hellos_are_parsed_or_rejected(fields):
     for frame in (tuple(fields), (framing.HELLO, "kvnode", *fields)):
         with contextlib.suppress(RemoteProtocolError):
             parse_hello(frame)
 
 
 @given(st.integers(2, 11), st.none() | st.booleans() | st.integers() | st.text() | st.binary())
-def test_one_damaged_field_never_yields_wrong_types(place, value):
+def test_one_corrupt_field_never_yields_wrong_types(place, value):
     frame = list(hello_frame(OURS, Lane.FAST, "b"))
     frame[place] = value
     try:
@@ -79,12 +79,12 @@ def test_one_damaged_field_never_yields_wrong_types(place, value):
 @pytest.mark.parametrize(
     "changes", [{"name": "x" * 513}, {"node_id": ""}, {"node_id": "x" * 65}, {"boot": -1}]
 )
-def test_an_introduction_that_nobody_would_accept_is_our_own_error(changes):
+def test_invalid_own_hello_is_a_local_error(changes):
     with pytest.raises(LocalProtocolError):
         check_hello(OURS._replace(**changes))
 
 
-def test_refusals_come_back_as_they_went():
+def test_refused_frames_round_trip():
     for refusal in Refusal:
         refused = parse_refused(over_the_wire(refused_frame(refusal, "why", OURS)))
         assert refused == (refusal, "why", "c")

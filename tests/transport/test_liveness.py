@@ -1,4 +1,4 @@
-"""Silence, full pipes and frozen peers: a slow peer costs constant memory and nobody else's time."""
+"""Silent, slow and frozen peers use a constant amount of memory and delay no other peer."""
 
 import asyncio
 import socket
@@ -15,8 +15,8 @@ from kvnode.transport.handshake import Lane, hello_frame, parse_hello
 from kvnode.transport.settings import MIB, TransportSettings
 
 
-class HalfDeaf:
-    """A node that answers everything on the fast lane and never reads the bulk lane."""
+class StalledBulkPeer:
+    """A peer that responds on the fast lane but never reads the bulk lane."""
 
     def __init__(self, hello):
         self.hello = hello
@@ -67,29 +67,29 @@ def big(size, number=1):
 
 
 async def test_heartbeats_pass_while_64_mib_of_bulk_data_are_stuck(net):
-    """RC-69: they have their own path; nothing on the bulk lane can delay them."""
+    """RC-69: heartbeats have their own connection, so the bulk lane cannot delay them."""
     settings = TransportSettings(bulk_bytes_max=64 * MIB, ping_s=0.1, bulk_silent_pings_max=1000)
     a = await net.start("a", settings=settings)
-    async with HalfDeaf(net.hello("b")) as peer:
+    async with StalledBulkPeer(net.hello("b")) as peer:
         a.set_peers({"b": (peer.hello.address,)})
         await net.until(lambda: a.connected() == {"b": True})
         bulk = a._peers["b"].bulk.connection
         for _ in range(70):
             a.send("b", [big(MIB)])
-        assert bulk.write_buffer_size() > 60 * MIB, "it is really stuck"
+        assert bulk.write_buffer_size() > 60 * MIB, "the bulk lane must be stuck"
         for number in range(20):
             a.send("b", [Heartbeat("a", "b", 1, 0, number)])
             await net.until(lambda n=number: peer.heartbeats == n + 1)
-            assert bulk.write_buffer_size() > 60 * MIB, "it waited for nothing of this"
+            assert bulk.write_buffer_size() > 60 * MIB, "the bulk lane is still stuck"
         assert a.connected() == {"b": True}
         a.set_peers({})
 
 
-async def test_a_full_lane_drops_and_tells_once(net):
-    """RC-67, RC-68: nothing is buffered without bound, and the core probes again."""
+async def test_full_lane_drops_messages_and_reports_it_once(net):
+    """RC-67, RC-68: the buffer is limited, and the report makes the core probe again."""
     settings = TransportSettings(bulk_bytes_max=4 * MIB)
     a = await net.start("a", settings=settings)
-    async with HalfDeaf(net.hello("b")) as peer:
+    async with StalledBulkPeer(net.hello("b")) as peer:
         a.set_peers({"b": (peer.hello.address,)})
         await net.until(lambda: a.connected() == {"b": True})
         for _ in range(30):
@@ -97,7 +97,7 @@ async def test_a_full_lane_drops_and_tells_once(net):
         bulk = a._peers["b"].bulk.connection
         assert bulk.write_buffer_size() <= 4 * MIB + 1.1 * MIB
         assert a.metrics.peer("b").dropped >= 15
-        assert a.recorder.unreachable == [], "never from inside the driver's own call"
+        assert a.recorder.unreachable == [], "the callback must not run inside the call"
         await net.until(lambda: a.recorder.unreachable)
         assert a.recorder.unreachable == ["b"]
         _, error = await net.ask(a, "b")
@@ -106,15 +106,15 @@ async def test_a_full_lane_drops_and_tells_once(net):
         a.set_peers({})
 
 
-async def test_a_silent_peer_is_given_up_and_takes_both_lanes_along(net):
-    """A cable is cut, a host freezes: no TCP reset will ever come."""
+async def test_silent_peer_is_disconnected_on_both_lanes(net):
+    """If a cable is cut or a host freezes, no TCP reset ever arrives."""
     settings = TransportSettings(ping_s=0.05, sweep_s=0.01, silent_pings_max=3)
     a = await net.start("a", settings=settings)
-    async with HalfDeaf(net.hello("b")) as peer:
+    async with StalledBulkPeer(net.hello("b")) as peer:
         a.set_peers({"b": (peer.hello.address,)})
         await net.until(lambda: a.connected() == {"b": True})
         await asyncio.sleep(0.4)
-        assert a.connected() == {"b": True}, "as long as it answers pings"
+        assert a.connected() == {"b": True}, "it stays connected while it responds to pings"
         assert a.metrics.peer("b").rtt_s > 0
         peer.silent = True
         await net.until(lambda: a.connected() == {"b": False})
@@ -122,19 +122,19 @@ async def test_a_silent_peer_is_given_up_and_takes_both_lanes_along(net):
         a.set_peers({})
 
 
-async def test_a_bulk_lane_without_progress_is_given_up(net):
+async def test_bulk_lane_without_progress_is_closed(net):
     settings = TransportSettings(ping_s=0.05, sweep_s=0.01, bulk_silent_pings_max=5)
     a = await net.start("a", settings=settings)
-    async with HalfDeaf(net.hello("b")) as peer:
+    async with StalledBulkPeer(net.hello("b")) as peer:
         a.set_peers({"b": (peer.hello.address,)})
         await net.until(lambda: a.connected() == {"b": True})
         fast = a._peers["b"].fast.connection
         await net.until(lambda: a._peers["b"].bulk.connection is None)
-        assert a._peers["b"].fast.connection is fast, "heartbeats go on"
+        assert a._peers["b"].fast.connection is fast, "the fast lane must stay open"
         a.set_peers({})
 
 
-async def test_a_dialler_that_falls_silent_is_forgotten_by_the_listener(net):
+async def test_listener_closes_the_connection_of_a_silent_dialer(net):
     """Connections of dead peers do not pile up."""
     settings = TransportSettings(ping_s=0.05, sweep_s=0.01, silent_pings_max=3)
     a = await net.start("a", settings=settings)
@@ -146,19 +146,19 @@ async def test_a_dialler_that_falls_silent_is_forgotten_by_the_listener(net):
     writer.close()
 
 
-async def test_a_pause_of_this_process_kills_nobody(net):
-    """SIGSTOP, a stalled virtual machine: the first turn afterwards must not condemn all peers."""
+async def test_pause_of_this_process_closes_no_connection(net):
+    """After SIGSTOP or a stalled virtual machine, the node must not consider all its peers dead."""
     settings = TransportSettings(ping_s=0.05, sweep_s=0.01, silent_pings_max=2)
     a, b = await net.pair(settings=settings)
     fast = a._peers["b"].fast.connection
-    time.sleep(0.6)  # noqa: ASYNC251 - the loop stands still, as it does when the process is stopped
+    time.sleep(0.6)  # noqa: ASYNC251 - block the loop, as if the process were stopped
     await asyncio.sleep(0.3)
     assert a._peers["b"].fast.connection is fast
     assert b.connected() == {"a": True}
 
 
-async def test_a_peer_that_does_not_read_answers_is_not_read_either(net):
-    """The answers that pile up are bounded by not taking further requests."""
+async def test_requests_are_not_read_while_the_peer_does_not_read_responses(net):
+    """Backpressure on requests limits the buffered responses."""
     settings = TransportSettings(bulk_bytes_max=MIB, ping_s=60)
     a = await net.start("a", settings=settings)
     a.recorder.answer = lambda method, payload: bytes(200_000)
@@ -180,8 +180,8 @@ async def test_a_peer_that_does_not_read_answers_is_not_read_either(net):
     del reader
 
 
-async def test_requests_wait_while_answers_are_not_read_and_go_on_afterwards(net):
-    """A peer that is slow for a while loses nothing; its requests stay in its own socket."""
+async def test_requests_resume_once_the_peer_reads_its_responses(net):
+    """A temporarily slow peer loses nothing, because its requests wait in the socket."""
     settings = TransportSettings(bulk_bytes_max=MIB, ping_s=60)
     a = await net.start("a", settings=settings)
     served = []
@@ -207,12 +207,12 @@ async def test_requests_wait_while_answers_are_not_read_and_go_on_afterwards(net
 
 
 @pytest.mark.slow
-async def test_a_cut_cable_is_noticed_within_seconds_with_the_default_settings(net):
-    """In turns of a second: a process that stood still has given nobody up."""
+async def test_silent_peer_is_detected_within_seconds_with_the_default_settings(net):
+    """Silence is counted in one-second ping intervals, so a paused process disconnects no peer."""
     settings = TransportSettings()
     assert settings.ping_s * (settings.silent_pings_max + 2) < 8
     a = await net.start("a", settings=settings)
-    async with HalfDeaf(net.hello("b")) as peer:
+    async with StalledBulkPeer(net.hello("b")) as peer:
         a.set_peers({"b": (peer.hello.address,)})
         await net.until(lambda: a.connected() == {"b": True})
         turns = []

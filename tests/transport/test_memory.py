@@ -1,4 +1,4 @@
-"""The in-process transport keeps the same contract, on virtual time."""
+"""The in-process transport fulfills the transport contract on a virtual clock."""
 
 import heapq
 
@@ -13,7 +13,7 @@ META = SnapshotMeta(LogId(3, 1), Membership())
 
 
 class VirtualTime:
-    """A ``Scheduler``: a heap of calls."""
+    """A ``Scheduler`` that runs a heap of callbacks on a virtual clock."""
 
     def __init__(self):
         self.now = 0.0
@@ -48,7 +48,7 @@ class _Call:
 
 
 class Driver:
-    """Takes notes; completes chunks at once."""
+    """Records callbacks and completes snapshot chunks immediately."""
 
     def __init__(self):
         self.events = []
@@ -115,7 +115,7 @@ class World:
     def ask(self, node, to, method="m", payload=None, timeout_s=1.0):
         got = []
         node.request(to, method, payload, timeout_s, lambda v, e: got.append((v, e)))
-        assert got == [], "a completion never comes from inside the call"
+        assert got == [], "the callback must not run inside the call"
         return got
 
 
@@ -137,7 +137,7 @@ def test_messages_arrive_after_the_delay_and_never_inside_the_call(world):
     assert world.time.now == pytest.approx(started + world.network.delay_s)
 
 
-def test_requests_answers_and_errors(world):
+def test_request_yields_a_response_or_an_error(world):
     a, b = world.pair()
     good, bad, nobody = world.ask(a, "b", "m", [1]), world.ask(a, "b", "fail"), world.ask(a, "x")
     world.time.run(until=0.5)
@@ -161,7 +161,7 @@ def test_payloads_are_copied_as_over_a_wire(world):
     assert got[0][0] == ("kvnode-a", {"list": (1, 2)})
 
 
-def test_asking_an_address(world):
+def test_request_to_an_address_returns_the_nodes_hello(world):
     a, b = world.start("a", ""), world.start("b", "")
     got = []
     for address in ("b:1", "a:1", "x:1"):
@@ -184,7 +184,7 @@ def test_clusters_do_not_mix(world):
     assert refused[0][1].took_effect == "no"
 
 
-def test_a_node_without_cluster_listens_only_to_the_one_it_agreed_to(world):
+def test_node_without_a_cluster_receives_only_from_the_cluster_it_accepts(world):
     a, b = world.pair("c", "")
     a.send("b", [Heartbeat("a", "b", 1, 0, 1)])
     world.time.run()
@@ -198,7 +198,7 @@ def test_a_node_without_cluster_listens_only_to_the_one_it_agreed_to(world):
     assert a.handler.events[-1] == ("hello", "b", "c")
 
 
-def test_a_removed_node_is_told(world):
+def test_removed_node_is_notified(world):
     a = world.start("a")
     a.is_removed = lambda node_id: node_id == "b"
     b = world.start("b")
@@ -207,7 +207,7 @@ def test_a_removed_node_is_told(world):
     assert b.handler.events == [("removed",)]
 
 
-def test_cuts_separate_and_heal(world):
+def test_partition_disconnects_nodes_until_it_is_healed(world):
     a, b = world.pair()
     waiting = world.ask(a, "b")
     world.network.cut("a", "b")
@@ -223,7 +223,7 @@ def test_cuts_separate_and_heal(world):
     assert b.handler.events[-1][0] == "messages"
 
 
-def test_a_closed_node_is_unreachable_and_ends_what_waits(world):
+def test_closed_node_is_unreachable_and_fails_pending_requests(world):
     a, b = world.pair()
     b.handler.silent = True
     waiting = world.ask(a, "b")
@@ -234,7 +234,7 @@ def test_a_closed_node_is_unreachable_and_ends_what_waits(world):
     assert b.connected() == {"a": False}
 
 
-def test_snapshots(world):
+def test_snapshot_is_delivered(world):
     a, b = world.pair()
     b.handler.events.clear()
     chunks = [b"1", b"2", b""]
@@ -251,7 +251,7 @@ def test_snapshots(world):
     ]
 
 
-def test_snapshots_that_fail(world):
+def test_failed_snapshot_is_reported(world):
     a, b = world.pair()
     results = []
 

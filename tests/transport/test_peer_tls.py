@@ -1,4 +1,4 @@
-"""TLS between nodes, over real sockets, with certificates made on the spot."""
+"""TLS between nodes, over real sockets with generated certificates."""
 
 import asyncio
 import contextlib
@@ -23,7 +23,7 @@ from tests.tls.conftest import Files
 from tests.transport.conftest import QUICK
 
 PATIENT = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
-"""On a busy machine a first try that ran out of time would be all that is logged for ten seconds."""
+"""On a busy machine, an early timeout would otherwise suppress other log lines for ten seconds."""
 SERVICE = "*.kvnode.test.svc.cluster.local"
 
 
@@ -57,7 +57,7 @@ async def refusals(net, *nodes, seconds=5.0):
 
 
 async def never_connected(net, a, b, logs, text):
-    """Neither reaches the other, and a log line has ``text``."""
+    """Check that the nodes do not connect and that a log line contains ``text``."""
     await net.until(lambda: text in str(logs))
     assert a.connected() in ({}, {b.node_id: False})
     assert b.connected() in ({}, {a.node_id: False})
@@ -65,7 +65,7 @@ async def never_connected(net, a, b, logs, text):
     assert not b.recorder.hellos
 
 
-async def test_everything_goes_over_tls(net, node_files):
+async def test_messages_and_requests_use_tls(net, node_files):
     a, b = await net.pair(tls=tls(node_files()))
     entries = tuple(Entry(n, 1, EntryKind.COMMAND, bytes(1000)) for n in range(1, 2001))
     message = AppendEntries("a", "b", 1, ZERO, entries, 0)
@@ -97,7 +97,7 @@ async def test_a_snapshot_goes_over_tls(net, node_files):
     assert b"".join(b.recorder.chunks) == b"".join(chunks)
 
 
-async def test_plain_text_is_refused_plainly_and_logged_once(net, node_files):
+async def test_plaintext_peer_gets_a_plaintext_rejection_that_is_logged_once(net, node_files):
     with capture_logs() as logs:
         a = await net.start("a", tls=tls(node_files()))
         b = await net.start("b")
@@ -110,11 +110,11 @@ async def test_plain_text_is_refused_plainly_and_logged_once(net, node_files):
     assert "--tls-cert-file" in theirs[0]["why"]
     ours = [entry for entry in logs if entry["event"] == "refused_by_peer"]
     assert len(ours) == 1
-    assert "--tls-cert-file" in ours[0]["reason"], "also the node that is to be changed says it"
+    assert "--tls-cert-file" in ours[0]["reason"], "the misconfigured node must log it too"
     assert not a.recorder.hellos
 
 
-async def test_a_listener_without_tls_says_what_it_met(net, node_files):
+async def test_listener_without_tls_logs_that_its_peer_uses_tls(net, node_files):
     with capture_logs() as logs:
         a = await net.start("a", tls=tls(node_files()))
         b = await net.start("b")
@@ -123,7 +123,7 @@ async def test_a_listener_without_tls_says_what_it_met(net, node_files):
         await never_connected(net, a, b, logs, "peer_unreachable")
 
 
-async def test_a_foreign_ca_is_refused_at_both_ends(net, node_files):
+async def test_foreign_ca_is_rejected_at_both_ends(net, node_files):
     a = await net.start("a", tls=tls(node_files("a")))
     with capture_logs() as logs:
         b = await net.start("b", tls=tls(node_files("b", authority="second")))
@@ -131,8 +131,8 @@ async def test_a_foreign_ca_is_refused_at_both_ends(net, node_files):
         await never_connected(net, a, b, logs, "it must chain to a CA in --tls-ca-file")
 
 
-async def test_who_trusts_the_other_is_not_thereby_trusted(net, node_files):
-    """One-sided: b's CA file has both authorities, a's only its own."""
+async def test_trust_must_be_mutual(net, node_files):
+    """The CA file of b contains both CAs, but that of a contains only its own."""
     a = await net.start("a", tls=tls(node_files("a")))
     with capture_logs() as logs:
         b = await net.start(
@@ -143,7 +143,7 @@ async def test_who_trusts_the_other_is_not_thereby_trusted(net, node_files):
         await never_connected(net, a, b, logs, "see its log for why it rejected")
 
 
-async def test_an_expired_certificate_is_refused(net, node_files):
+async def test_expired_certificate_is_rejected(net, node_files):
     a = await net.start("a", tls=tls(node_files("a")))
     with capture_logs() as logs:
         b = await net.start("b", tls=tls(node_files("b", days=-1)))
@@ -151,7 +151,7 @@ async def test_an_expired_certificate_is_refused(net, node_files):
         await never_connected(net, a, b, logs, "certificate has expired")
 
 
-async def test_the_name_dialled_must_be_in_the_certificate(net, node_files):
+async def test_certificate_must_match_the_dialed_name(net, node_files):
     a = await net.start("a", tls=tls(node_files("a")))
     with capture_logs() as logs:
         b = await net.start("b", tls=tls(node_files("b", hosts=("other.example",))))
@@ -159,8 +159,8 @@ async def test_the_name_dialled_must_be_in_the_certificate(net, node_files):
         await never_connected(net, a, b, logs, "its certificate is not for 127.0.0.1")
 
 
-async def test_a_dialler_must_be_who_it_says(net, node_files):
-    """Its certificate is of the CA, and good for a client, but for another host than it advertises."""
+async def test_dialer_certificate_must_match_its_advertised_host(net, node_files):
+    """The certificate is signed by the CA and valid for clients, but names a different host."""
     a = await net.start("a", tls=tls(node_files("a")))
     with capture_logs() as logs:
         b = await net.start("b", tls=tls(node_files("b", hosts=("other.example",))))
@@ -170,8 +170,8 @@ async def test_a_dialler_must_be_who_it_says(net, node_files):
     assert a.metrics.tls_refused
 
 
-async def test_a_client_of_the_same_ca_is_no_node(net, node_files, tmp_path):
-    """RFC 5280's purposes do not tell them apart; the name does."""
+async def test_client_certificate_of_the_same_ca_is_rejected(net, node_files, tmp_path):
+    """The extended key usage of RFC 5280 does not distinguish it from a node, but the name does."""
     a = await net.start("a", tls=tls(node_files("a")))
     files = node_files("client", server=False, hosts=("someone@example".replace("@", "."),))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -191,14 +191,16 @@ async def test_a_client_of_the_same_ca_is_no_node(net, node_files, tmp_path):
         await writer.wait_closed()
 
 
-async def test_one_name_for_all_where_addresses_cannot_be_named(net, node_files):
-    """Pods behind a headless Service: one wildcard, or one common name."""
+async def test_server_name_replaces_the_address_check(net, node_files):
+    """Pods behind a headless Service can share one wildcard or one name."""
     made = tls(node_files(hosts=(SERVICE,)), server_name="node.kvnode.test.svc.cluster.local")
     await net.pair(tls=made)
 
 
-async def test_a_name_is_checked_as_it_was_dialled(net, node_files):
-    """A pod's full name, looked up to an address, under a wildcard."""
+async def test_certificate_is_checked_against_the_name_and_not_the_resolved_address(
+    net, node_files
+):
+    """A pod's fully qualified name resolves to an IP address and matches a wildcard."""
 
     async def resolve(address):
         return [address._replace(host="127.0.0.1")]
@@ -216,8 +218,8 @@ async def test_a_name_is_checked_as_it_was_dialled(net, node_files):
     await net.until(lambda: all(all(node.connected().values()) for node in nodes))
 
 
-async def test_a_new_certificate_counts_for_the_next_connection(net, node_files):
-    """The other CA takes over with both trusted in between; nothing that stands is cut."""
+async def test_new_certificate_applies_to_new_connections_only(net, node_files):
+    """The CA is rotated with a phase in which both are trusted, and no connection is closed."""
     files = node_files("a")
     current = {"a": contexts(files), "b": contexts(files)}
     a = await net.start("a", tls=PeerTls(lambda: current["a"]))
@@ -232,15 +234,15 @@ async def test_a_new_certificate_counts_for_the_next_connection(net, node_files)
     for step in (both, new, only):
         for name in "ab":
             current[name] = contexts(step)
-            assert standing <= set(a._connections), "nothing is cut"
+            assert standing <= set(a._connections), "existing connections must stay open"
             _, error = await net.ask_address(a, b.address)
             assert error is None, step.directory.name
             _, error = await net.ask_address(b, a.address)
             assert error is None, step.directory.name
 
 
-async def test_tls_is_introduced_node_by_node(net, node_files):
-    """``prefer`` speaks with those who have no certificate yet, and TLS with those who have."""
+async def test_tls_can_be_enabled_node_by_node(net, node_files):
+    """``prefer`` uses plaintext with peers that have no certificate yet, and TLS with the others."""
     made = tls(node_files(), required=False)
     a, b = await net.start("a", tls=made), await net.start("b")
     net.connect(a, b)
@@ -254,13 +256,13 @@ async def test_tls_is_introduced_node_by_node(net, node_files):
 
 
 @pytest.mark.slow
-async def test_idle_and_broken_handshakes_are_bounded(net, node_files):
+async def test_idle_and_broken_handshakes_are_limited(net, node_files):
     settings = replace(QUICK, handshakes_max=4, greet_timeout_s=3.0)
     a = await net.start("a", tls=tls(node_files()), settings=settings)
     idle = [await asyncio.open_connection("127.0.0.1", a.port) for _ in range(12)]
     await net.until(lambda: a._listener.waiting == 4)
-    await net.until(lambda: a._listener.waiting == 0)  # no handshake in time
-    assert a.metrics.tls_refused == 4, "those that gave way are not counted as refused"
+    await net.until(lambda: a._listener.waiting == 0)  # the handshakes time out
+    assert a.metrics.tls_refused == 4, "evicted handshakes are not rejections"
     reader, writer = idle[-1]
     assert await reader.read() == b""
     ends = []
@@ -272,7 +274,7 @@ async def test_idle_and_broken_handshakes_are_bounded(net, node_files):
         ends.append((again, half))
     await net.until(lambda: a.metrics.tls_refused == 5)
     await net.until(lambda: a._listener.waiting == 0)
-    assert a.metrics.tls_refused == 5, "who goes away in the middle was not refused"
+    assert a.metrics.tls_refused == 5, "a client's disconnect is not a rejection"
     b = await net.start("b", tls=tls(node_files()))
     net.connect(a, b)
     await net.until(lambda: a.connected() == {"b": True})
@@ -282,7 +284,7 @@ async def test_idle_and_broken_handshakes_are_bounded(net, node_files):
             await writer.wait_closed()
 
 
-async def test_a_probe_that_says_nothing_is_no_event(net, node_files):
+async def test_tcp_probe_without_data_is_ignored(net, node_files):
     with capture_logs() as logs:
         a = await net.start("a", tls=tls(node_files()))
         for _ in range(3):

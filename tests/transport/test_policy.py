@@ -1,4 +1,4 @@
-"""Who is heard and who is refused, over real sockets (RC-47 … RC-55)."""
+"""Which peers are accepted and which are rejected, over real sockets (RC-47 to RC-55)."""
 
 import asyncio
 import gc
@@ -21,8 +21,8 @@ def beat(sender="a", to="b"):
     return Heartbeat(sender, to, 1, 0, 1)
 
 
-class Raw:
-    """A peer made of plain frames, which may break every rule."""
+class RawPeer:
+    """A peer that sends raw frames and can therefore violate the protocol."""
 
     def __init__(self, reader, writer):
         self.reader, self.writer = reader, writer
@@ -35,7 +35,7 @@ class Raw:
         self.writer.write(pack_frame(frame))
 
     async def read(self):
-        """The next frame; None at the end."""
+        """Return the next frame, or None at EOF."""
         try:
             async with asyncio.timeout(5):
                 size = int.from_bytes(await self.reader.readexactly(4), "big")
@@ -57,11 +57,11 @@ class Raw:
 
 @pytest.fixture
 async def raw():
-    """Dials raw peers, closed at the end."""
+    """Provide a function that connects raw peers, and close them after the test."""
     made = []
 
     async def dial(port):
-        made.append(await Raw.dial(port))
+        made.append(await RawPeer.dial(port))
         return made[-1]
 
     yield dial
@@ -70,7 +70,7 @@ async def raw():
 
 
 async def test_messages_of_another_cluster_never_arrive(net):
-    """Two clusters whose DNS got mixed up refuse each other."""
+    """Two clusters whose DNS records are mixed up reject each other."""
     a, b = await net.start("a", "one"), await net.start("b", "two")
     net.connect(a, b)
     await net.until(lambda: a.metrics.refused and b.metrics.refused)
@@ -80,8 +80,8 @@ async def test_messages_of_another_cluster_never_arrive(net):
     assert error.took_effect == "no"
 
 
-async def test_a_node_without_cluster_listens_only_to_the_one_it_agreed_to(net):
-    """RC-55: an empty node may be joining, or be promised to a cluster that bootstraps."""
+async def test_node_without_a_cluster_receives_only_from_the_cluster_it_accepts(net):
+    """RC-55: an empty node may be joining, or may be pledged to a cluster that is bootstrapping."""
     a, b = await net.start("a", "c"), await net.start("b", "")
     net.connect(a, b)
     await net.until(lambda: a.connected() == {"b": True})
@@ -93,7 +93,7 @@ async def test_a_node_without_cluster_listens_only_to_the_one_it_agreed_to(net):
     await net.until(lambda: b.recorder.messages)
 
 
-async def test_a_member_does_not_listen_to_a_node_without_cluster(net):
+async def test_member_ignores_raft_messages_from_a_node_without_a_cluster(net):
     a, b = await net.start("a", ""), await net.start("b", "c")
     net.connect(a, b)
     await net.until(lambda: a.connected() == {"b": True})
@@ -102,8 +102,8 @@ async def test_a_member_does_not_listen_to_a_node_without_cluster(net):
     assert await net.ask(a, "b", "join", 1) == (("join", 1), None)
 
 
-async def test_a_new_cluster_id_is_told_on_open_connections(net):
-    """The learner's id changes while its connections stand: nobody reconnects for that."""
+async def test_new_cluster_id_is_announced_on_open_connections(net):
+    """A joining node gets its cluster id while connected, which requires no reconnect."""
     a, b = await net.start("a", "c"), await net.start("b", "")
     net.connect(a, b)
     await net.until(lambda: a.connected() == {"b": True} and b.connected() == {"a": True})
@@ -123,7 +123,7 @@ async def test_a_node_that_joins_another_cluster_is_dropped(net):
     await net.until(lambda: a.connected() == {"b": False} and b.connected() == {"a": False})
 
 
-async def test_a_removed_node_is_told_when_it_comes_back(net):
+async def test_removed_node_is_notified_when_it_reconnects(net):
     """RC-47, RC-51: a stale volume returns after a scale-down."""
     a = await net.start("a")
     a.is_removed = lambda node_id: node_id == "b"
@@ -133,14 +133,14 @@ async def test_a_removed_node_is_told_when_it_comes_back(net):
     assert b.connected() == {"a": False}
 
 
-async def test_a_removed_node_that_is_connected_is_told_soon(net):
+async def test_connected_node_is_notified_of_its_removal(net):
     a, b = await net.pair()
     a.is_removed = lambda node_id: node_id == "b"
     await net.until(lambda: b.recorder.removed)
 
 
-async def test_who_belongs_to_no_cluster_is_told_by_any(net):
-    """Let in and removed again before it heard of either: it holds nothing, and may begin anew."""
+async def test_node_without_a_cluster_accepts_a_removal_from_any_cluster(net):
+    """It was admitted and removed before it learned of either. It has no data and can start over."""
     b = await net.start("b", "")
     a = await net.start("a", "c")
     a.is_removed = lambda node_id: node_id == "b"
@@ -148,8 +148,8 @@ async def test_who_belongs_to_no_cluster_is_told_by_any(net):
     await net.until(lambda: b.recorder.removed)
 
 
-async def test_a_removal_by_another_cluster_means_nothing(net, raw):
-    """Anybody could say so; only the own cluster counts, for who belongs to one."""
+async def test_removal_by_another_cluster_is_ignored(net, raw):
+    """A member trusts only its own cluster to report its removal."""
     b = await net.start("b", "d")
     a = await net.start("a", "c")
     a.is_removed = lambda node_id: True
@@ -163,8 +163,8 @@ async def test_a_removal_by_another_cluster_means_nothing(net, raw):
     assert b.recorder.removed == 0
 
 
-async def test_an_older_process_of_the_same_node_is_refused(net, raw):
-    """RC-52: a force-deleted pod that lives on, a volume rolled back (RC-54)."""
+async def test_older_process_of_the_same_node_is_rejected(net, raw):
+    """RC-52, RC-54: a force-deleted pod that is still running, or a volume that was rolled back."""
     a = await net.start("a")
     old, new = await raw(a.port), await raw(a.port)
     assert (await old.greet(net.hello("b", boot=1)))[0] == framing.HELLO
@@ -187,7 +187,7 @@ async def test_one_identity_at_two_addresses_is_reported(net, raw):
     assert [entry["event"] for entry in logs] == ["identity_conflict_seen"]
 
 
-async def test_our_own_identity_elsewhere_is_reported(net):
+async def test_own_node_id_at_another_address_is_reported(net):
     a = await net.start("a")
     clone = await net.start(hello=net.hello("a", boot=2))
     _, error = await net.ask_address(clone, a.address)
@@ -197,7 +197,7 @@ async def test_our_own_identity_elsewhere_is_reported(net):
     assert "this process is boot 2" in str(error)
 
 
-async def test_whoever_looks_for_somebody_else_is_told(net, raw):
+async def test_dialer_that_expects_another_node_is_rejected(net, raw):
     a = await net.start("a")
     peer = await raw(a.port)
     refusal = await peer.greet(net.hello("b"), expected="x")
@@ -208,16 +208,16 @@ async def test_whoever_looks_for_somebody_else_is_told(net, raw):
     "frames",
     [
         [(framing.RAFT, (99,))],
-        [(framing.RAFT, (7, "b", "x", 1, 0, 1))],  # not for us
-        [(framing.RAFT, (7, "x", "a", 1, 0, 1))],  # not from the one who introduced itself
+        [(framing.RAFT, (7, "b", "x", 1, 0, 1))],  # wrong receiver
+        [(framing.RAFT, (7, "x", "a", 1, 0, 1))],  # the sender differs from the HELLO
         [(framing.REQUEST, 1, "m", None)],  # a request on the fast lane
-        [(framing.ANSWER, 1, None)],  # an answer where nothing was asked
+        [(framing.ANSWER, 1, None)],  # a response without a request
         [(framing.SNAPSHOT_BEGIN, 1, 1, 1, b"{}")],
         [(99,)],
         [(framing.HELLO, "other")],
     ],
 )
-async def test_breaking_the_protocol_costs_the_connection_and_nothing_else(net, raw, frames):
+async def test_protocol_violation_closes_only_that_connection(net, raw, frames):
     a = await net.start("a")
     peer = await raw(a.port)
     await peer.greet(net.hello("b"))
@@ -240,7 +240,7 @@ async def test_breaking_the_protocol_costs_the_connection_and_nothing_else(net, 
         (framing.FAILURE, 1, "x"),
     ],
 )
-async def test_malformed_requests_cost_the_connection(net, raw, frame):
+async def test_malformed_request_closes_the_connection(net, raw, frame):
     a = await net.start("a")
     peer = await raw(a.port)
     await peer.greet(net.hello("b"), Lane.BULK)
@@ -249,8 +249,8 @@ async def test_malformed_requests_cost_the_connection(net, raw, frame):
     assert a.metrics.protocol_errors == 1
 
 
-async def test_a_cluster_id_that_changes_to_another_one_is_refused(net, raw):
-    """In-band introductions are judged like the first one."""
+async def test_hello_that_switches_to_another_cluster_is_rejected(net, raw):
+    """A repeated HELLO is checked like the first one."""
     a = await net.start("a")
     peer = await raw(a.port)
     await peer.greet(net.hello("b", ""))
@@ -258,7 +258,7 @@ async def test_a_cluster_id_that_changes_to_another_one_is_refused(net, raw):
     assert await peer.read() is None
 
 
-async def test_nobody_changes_its_identity_on_an_open_connection(net, raw):
+async def test_identity_cannot_change_on_an_open_connection(net, raw):
     a = await net.start("a")
     peer = await raw(a.port)
     await peer.greet(net.hello("b"))
@@ -267,7 +267,7 @@ async def test_nobody_changes_its_identity_on_an_open_connection(net, raw):
 
 
 async def test_random_bytes_are_dropped_with_one_line_in_the_log(net):
-    """Port scanners and lost HTTP clients: no crash, no flood, nothing kept."""
+    """Port scanners and misdirected HTTP clients cause no crash, no log flood and no leak."""
     a = await net.start("a")
     blobs = [
         b"GET / HTTP/1.1\r\n\r\n",
@@ -281,7 +281,7 @@ async def test_random_bytes_are_dropped_with_one_line_in_the_log(net):
             reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
             writer.write(blobs[number % len(blobs)])
             writer.write_eof()
-            assert await reader.read() == b"", "a stranger learns nothing"
+            assert await reader.read() == b"", "an unknown client must get no data"
             writer.close()
             await writer.wait_closed()
     await net.until(lambda: not a._connections and not a._strangers)
@@ -290,8 +290,8 @@ async def test_random_bytes_are_dropped_with_one_line_in_the_log(net):
     assert a.recorder.hellos == []
 
 
-async def test_a_stranger_cannot_make_us_keep_more_than_an_introduction(net):
-    """A frame of 8 MiB is for those who introduced themselves."""
+async def test_large_frame_is_rejected_before_the_handshake(net):
+    """Frames of 8 MiB are allowed only after the handshake."""
     a = await net.start("a")
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
     writer.write((framing.HELLO_BYTES_MAX + 1).to_bytes(4, "big"))
@@ -325,15 +325,15 @@ async def test_a_flood_of_bad_connections_does_not_grow_memory(net):
     assert after - before < 300_000
 
 
-async def test_silent_strangers_are_dropped_in_time(net, raw):
+async def test_silent_connections_time_out(net, raw):
     a = await net.start("a", settings=TransportSettings(greet_timeout_s=0.1, sweep_s=0.02))
     peer = await raw(a.port)
     assert await peer.read() is None
     assert a.metrics.strangers_dropped == 1
 
 
-async def test_strangers_do_not_crowd_peers_out(net):
-    """The oldest silent connection gives way; those who introduced themselves stay."""
+async def test_silent_connections_do_not_displace_peers(net):
+    """The oldest connection without a handshake is closed, and established ones stay open."""
     settings = TransportSettings(strangers_max=3, greet_timeout_s=30)
     a = await net.start("a", settings=settings)
     idle = [socket.create_connection(("127.0.0.1", a.port)) for _ in range(10)]
@@ -346,20 +346,20 @@ async def test_strangers_do_not_crowd_peers_out(net):
         sock.close()
 
 
-async def test_the_number_of_connections_is_bounded(net):
+async def test_number_of_connections_is_limited(net):
     settings = TransportSettings(accepted_max=5, greet_timeout_s=30)
     a = await net.start("a", settings=settings)
     idle = [socket.create_connection(("127.0.0.1", a.port)) for _ in range(10)]
     try:
-        # The one who is dropped is counted at once, and gone a turn of the loop later.
+        # A dropped connection is counted immediately but closed one loop iteration later.
         await net.until(lambda: a.metrics.strangers_dropped >= 5 and a._accepted <= 5)
     finally:
         for sock in idle:
             sock.close()
 
 
-async def test_a_peer_that_asks_too_much_at_once_is_told_so(net, raw):
-    """RC-67: it may have given up on what we still hold, so it keeps its connection."""
+async def test_too_many_pending_requests_get_overloaded(net, raw):
+    """RC-67: the peer may have timed out on the earlier requests, so it keeps its connection."""
     a = await net.start("a", settings=TransportSettings(requests_max=3))
     a.recorder.hold = True
     peer = await raw(a.port)
@@ -375,8 +375,8 @@ async def test_a_peer_that_asks_too_much_at_once_is_told_so(net, raw):
     await net.until(lambda: len(a.recorder.held) == 4)
 
 
-async def test_nobody_who_just_connects_can_say_that_we_were_removed(net, raw):
-    """Our cluster's id is no secret; whom we dial is our own choice."""
+async def test_removal_is_ignored_on_an_incoming_connection(net, raw):
+    """The cluster id is not a secret, so only peers that this node dialed are trusted."""
     a = await net.start("a")
     peer = await raw(a.port)
     await peer.greet(net.hello("b"))
@@ -385,37 +385,37 @@ async def test_nobody_who_just_connects_can_say_that_we_were_removed(net, raw):
     assert a.recorder.removed == 0
 
 
-async def test_a_cluster_id_that_came_while_we_dialled_is_told_at_once(net):
-    """Else the peer would ignore our Raft messages for as long as the connection stands."""
+async def test_cluster_id_set_during_a_dial_is_announced_immediately(net):
+    """Otherwise the peer would ignore this node's Raft messages for the life of the connection."""
     a = await net.start("a", "")
-    told = []
+    announced = []
     answer = asyncio.Event()
 
     async def serve(reader, writer):
-        peer = Raw(reader, writer)
+        peer = RawPeer(reader, writer)
         lane = Lane((frame := await peer.read())[2])
-        told.append((lane, frame[5]))
+        announced.append((lane, frame[5]))
         await answer.wait()
         writer.write(pack_frame(hello_frame(net.hello("b", "c"), lane)))
         frame = await peer.read()
-        told.append((lane, frame[5]))
+        announced.append((lane, frame[5]))
         writer.close()
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     a.set_peers({"b": (f"127.0.0.1:{server.sockets[0].getsockname()[1]}",)})
-    await net.until(lambda: len(told) == 2)
+    await net.until(lambda: len(announced) == 2)
     a.hello = a.hello._replace(cluster_id="c")
     answer.set()
-    await net.until(lambda: len(told) >= 4)
-    assert set(told[:2]) == {(Lane.FAST, ""), (Lane.BULK, "")}
-    assert set(told[2:4]) == {(Lane.FAST, "c"), (Lane.BULK, "c")}
+    await net.until(lambda: len(announced) >= 4)
+    assert set(announced[:2]) == {(Lane.FAST, ""), (Lane.BULK, "")}
+    assert set(announced[2:4]) == {(Lane.FAST, "c"), (Lane.BULK, "c")}
     a.set_peers({})
     server.close()
     await net.until(lambda: not a._connections)
 
 
-async def test_connections_that_break_at_once_do_not_make_two_nodes_spin(net):
-    """A greeting ends the other side's back-off, but not over and over again."""
+async def test_connections_that_break_immediately_do_not_cause_a_reconnect_loop(net):
+    """An incoming connection resets the backoff, but only at a limited rate."""
     settings = TransportSettings(backoff_min_s=0.01, backoff_max_s=1.0)
     a, b = await net.start("a", settings=settings), await net.start("b", settings=settings)
 

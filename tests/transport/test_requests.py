@@ -9,7 +9,7 @@ def recording():
     return got, lambda value, error: got.append((value, error))
 
 
-def test_an_answer_finds_its_request_once():
+def test_response_completes_its_request_once():
     asked = PendingRequests()
     got, done = recording()
     number = asked.add(10.0, done)
@@ -20,7 +20,7 @@ def test_an_answer_finds_its_request_once():
     assert len(asked) == 0
 
 
-def test_only_what_is_due_expires():
+def test_only_overdue_requests_expire():
     asked = PendingRequests()
     early, done_early = recording()
     late, done_late = recording()
@@ -35,8 +35,8 @@ def test_only_what_is_due_expires():
     assert asked.expire(1e9) == 0
 
 
-def test_a_lost_connection_tells_what_may_have_arrived():
-    """RC-58: only what was given to the socket is unknown."""
+def test_lost_connection_reports_which_requests_may_have_arrived():
+    """RC-58: the outcome is unknown only for requests that were written to the socket."""
     asked = PendingRequests()
     got, done = recording()
     asked.add(10.0, done)
@@ -47,8 +47,8 @@ def test_a_lost_connection_tells_what_may_have_arrived():
     assert all(isinstance(error, PeerUnreachable) for _, error in got)
 
 
-def test_a_completion_may_ask_again():
-    """Retries happen inside completions."""
+def test_callback_can_add_a_request():
+    """Retries are sent from inside callbacks."""
     asked = PendingRequests()
     got, done = recording()
     asked.add(1.0, lambda v, e: asked.add(5.0, done))
@@ -59,7 +59,7 @@ def test_a_completion_may_ask_again():
     assert len(got) == 2
 
 
-def test_an_answer_is_given_exactly_once():
+def test_responder_responds_exactly_once():
     sent = []
     answer = Responder(3, lambda *args: sent.append(args))
     answer.fail(error := NoLeader())

@@ -12,7 +12,7 @@ from kvnode.transport.resolve import LOOKUPS_MAX, ThreadResolver, parse_candidat
 
 @pytest.fixture
 def lookups(monkeypatch):
-    """Look-ups that wait for ``gate``."""
+    """Replace ``getaddrinfo`` with lookups that block until ``gate`` is set."""
 
     class Lookups:
         gate = threading.Event()
@@ -34,7 +34,7 @@ def lookups(monkeypatch):
     made.gate.set()
 
 
-async def test_literals_are_not_looked_up(lookups):
+async def test_ip_literals_are_not_resolved(lookups):
     resolver = ThreadResolver()
     for host in ("127.0.0.1", "::1", "fe80::1%eth0"):
         assert await resolver(Address(host, 5)) == [Address(host, 5)]
@@ -42,7 +42,7 @@ async def test_literals_are_not_looked_up(lookups):
     assert not is_ip("kvnode-0")
 
 
-async def test_look_ups_of_one_name_share_one_thread(lookups):
+async def test_lookups_of_one_name_share_one_thread(lookups):
     resolver = ThreadResolver()
     waiting = [asyncio.create_task(resolver(Address("h", port))) for port in (1, 2)]
     await asyncio.sleep(0)
@@ -50,11 +50,11 @@ async def test_look_ups_of_one_name_share_one_thread(lookups):
     assert await asyncio.gather(*waiting) == [[Address("10.0.0.1", 1)], [Address("10.0.0.1", 2)]]
     assert lookups.names == ["h"]
     await resolver(Address("h", 1))
-    assert lookups.names == ["h", "h"], "names are looked up anew each time (RC-53)"
+    assert lookups.names == ["h", "h"], "results must not be cached (RC-53)"
 
 
-async def test_stuck_look_ups_are_bounded(lookups):
-    """A dead name server must not make a thread per dial."""
+async def test_number_of_stuck_lookups_is_limited(lookups):
+    """A dead name server must not cause one thread per dial."""
     resolver = ThreadResolver()
     waiting = [asyncio.create_task(resolver(Address(f"h{n}", 1))) for n in range(LOOKUPS_MAX)]
     await asyncio.sleep(0)
@@ -72,7 +72,7 @@ async def test_unknown_names_are_unreachable_peers(lookups, error):
         await ThreadResolver()(Address("h", 1))
 
 
-async def test_a_wait_that_is_cancelled_leaves_the_others_alone(lookups):
+async def test_canceled_caller_does_not_affect_the_others(lookups):
     resolver = ThreadResolver()
     one, other = (asyncio.create_task(resolver(Address("h", 1))) for _ in range(2))
     await asyncio.sleep(0)
@@ -82,7 +82,7 @@ async def test_a_wait_that_is_cancelled_leaves_the_others_alone(lookups):
     assert await other
 
 
-def test_malformed_and_repeated_candidates_are_left_out():
+def test_malformed_and_duplicate_candidates_are_skipped():
     assert parse_candidates(("a:1", "nonsense", "a:1", "[::1]:2")) == [
         Address("a", 1),
         Address("::1", 2),

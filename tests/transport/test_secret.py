@@ -1,4 +1,4 @@
-"""The peer secret: the exchange itself, and what it keeps out."""
+"""The challenge-response exchange for the peer secret, and the peers that it rejects."""
 
 import asyncio
 import contextlib
@@ -18,7 +18,7 @@ from kvnode.transport.secret import Proof, Secrets, challenge_frame, parse_proof
 from tests.transport.conftest import QUICK
 
 PATIENT = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
-"""On a busy machine a first try that ran out of time would be all that is logged for ten seconds."""
+"""On a busy machine, an early timeout would otherwise suppress other log lines for ten seconds."""
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
 FRAME = pack_frame((framing.HELLO, "who I am"))
 
@@ -37,10 +37,10 @@ def frame_of(packed):
     return unpack_hello_frame(packed[HEADER_BYTES:])
 
 
-def ends(dialler=None, listener=None, channels=(b"", b"")):
-    """Two ends that know each other's nonce."""
+def ends(dialer=None, listener=None, channels=(b"", b"")):
+    """Return two ends that have exchanged their nonces."""
     made = (
-        Proof(dialler or secret(ONE), dialed=True, channel=channels[0]),
+        Proof(dialer or secret(ONE), dialed=True, channel=channels[0]),
         Proof(listener or secret(ONE), dialed=False, channel=channels[1]),
     )
     made[0].on_challenge(frame_of(made[1].challenge()))
@@ -48,69 +48,71 @@ def ends(dialler=None, listener=None, channels=(b"", b"")):
     return made
 
 
-def test_both_prove():
-    dialler, listener = ends()
-    assert listener.check(frame_of(dialler.prove(FRAME))) == FRAME[HEADER_BYTES:]
-    assert dialler.check(frame_of(listener.prove(FRAME))) == FRAME[HEADER_BYTES:]
+def test_both_ends_prove_the_secret():
+    dialer, listener = ends()
+    assert listener.check(frame_of(dialer.prove(FRAME))) == FRAME[HEADER_BYTES:]
+    assert dialer.check(frame_of(listener.prove(FRAME))) == FRAME[HEADER_BYTES:]
 
 
-def test_a_wrong_secret_proves_nothing():
-    dialler, listener = ends(secret(TWO))
-    assert listener.check(frame_of(dialler.prove(FRAME))) is None
-    dialler, listener = ends(secret(ONE), secret(ONE, TWO))
+def test_proof_with_a_wrong_secret_is_rejected():
+    dialer, listener = ends(secret(TWO))
+    assert listener.check(frame_of(dialer.prove(FRAME))) is None
+    dialer, listener = ends(secret(ONE), secret(ONE, TWO))
     impostor = ends(secret(TWO), secret(TWO))[1]
     impostor.check(frame_of(ends(secret(TWO))[0].prove(FRAME)))
-    assert dialler.check(frame_of(ends()[0].prove(FRAME))) is None
+    assert dialer.check(frame_of(ends()[0].prove(FRAME))) is None
 
 
-def test_any_line_is_accepted_and_answered_in_kind():
-    """A secret is changed node by node: first accepted by all, then proved, then alone."""
+def test_listener_accepts_any_listed_secret_and_responds_with_it():
+    """A secret is rotated node by node: all accept it, then all use it, then the old one is removed."""
     for ours, theirs in (((ONE,), (TWO, ONE)), ((TWO, ONE), (ONE, TWO)), ((TWO,), (TWO, ONE))):
-        dialler, listener = ends(secret(*ours), secret(*theirs))
-        assert listener.check(frame_of(dialler.prove(FRAME)))
-        assert dialler.check(frame_of(listener.prove(FRAME)))
+        dialer, listener = ends(secret(*ours), secret(*theirs))
+        assert listener.check(frame_of(dialer.prove(FRAME)))
+        assert dialer.check(frame_of(listener.prove(FRAME)))
 
 
-def test_nothing_that_one_end_sent_proves_anything_for_the_other():
-    """Reflection: the dialler's own proof, sent back to it."""
-    dialler, _ = ends()
-    assert dialler.check(frame_of(dialler.prove(FRAME))) is None
+def test_reflected_proof_is_rejected():
+    """The dialer's own proof is sent back to it."""
+    dialer, _ = ends()
+    assert dialer.check(frame_of(dialer.prove(FRAME))) is None
 
 
-def test_ones_own_nonce_is_no_challenge():
+def test_reflected_nonce_is_rejected():
     proof = Proof(secret(ONE), dialed=True, channel=b"")
     with pytest.raises(RemoteProtocolError, match="came back"):
         proof.on_challenge(frame_of(proof.challenge()))
 
 
-def test_a_proof_counts_on_its_own_connection_only():
-    """Replay: other nonces; relay through two TLS connections: another channel."""
-    dialler, _ = ends()
-    assert ends()[1].check(frame_of(dialler.prove(FRAME))) is None
-    dialler, listener = ends(channels=(b"one", b"two"))
-    assert listener.check(frame_of(dialler.prove(FRAME))) is None
-    dialler, listener = ends(channels=(b"one", b"one"))
-    assert listener.check(frame_of(dialler.prove(FRAME)))
+def test_proof_is_valid_only_on_its_own_connection():
+    """A replay has different nonces, and a relay between TLS connections has a different channel
+    binding.
+    """
+    dialer, _ = ends()
+    assert ends()[1].check(frame_of(dialer.prove(FRAME))) is None
+    dialer, listener = ends(channels=(b"one", b"two"))
+    assert listener.check(frame_of(dialer.prove(FRAME))) is None
+    dialer, listener = ends(channels=(b"one", b"one"))
+    assert listener.check(frame_of(dialer.prove(FRAME)))
 
 
-def test_a_proof_counts_for_its_own_frame_only():
-    dialler, listener = ends()
-    kind, mac, _ = frame_of(dialler.prove(FRAME))
+def test_proof_is_valid_only_for_its_own_frame():
+    dialer, listener = ends()
+    kind, mac, _ = frame_of(dialer.prove(FRAME))
     other = pack_frame((framing.HELLO, "somebody else"))[HEADER_BYTES:]
     assert listener.check((kind, mac, other)) is None
 
 
 @given(st.integers(0, 31), st.integers(1, 255))
-def test_every_bit_of_the_code_counts(place, change):
-    dialler, listener = ends()
-    kind, mac, body = frame_of(dialler.prove(FRAME))
+def test_any_change_to_the_mac_is_detected(place, change):
+    dialer, listener = ends()
+    kind, mac, body = frame_of(dialer.prove(FRAME))
     bent = bytearray(mac)
     bent[place] ^= change
     assert listener.check((kind, bytes(bent), body)) is None
 
 
 @given(st.lists(st.none() | st.booleans() | st.integers() | st.text() | st.binary(), max_size=5))
-def test_arbitrary_frames_are_read_or_refused(fields):
+def test_arbitrary_frames_are_parsed_or_rejected(fields):
     for kind in (framing.CHALLENGE, framing.PROOF):
         for frame in ((kind, *fields), (kind, "kvnode secret", 1, *fields)):
             proof = Proof(secret(ONE), dialed=False, channel=b"")
@@ -120,7 +122,7 @@ def test_arbitrary_frames_are_read_or_refused(fields):
                 assert proof.check(frame) is None
 
 
-def test_the_order_is_kept():
+def test_frames_out_of_order_are_rejected():
     proof = Proof(secret(ONE), dialed=False, channel=b"")
     with pytest.raises(RemoteProtocolError, match="before its challenge"):
         proof.check((framing.PROOF, bytes(32), b"x"))
@@ -131,7 +133,7 @@ def test_the_order_is_kept():
         parse_proof((framing.PROOF, bytes(31), b"x"))
 
 
-def test_files_of_secrets():
+def test_secret_file_is_parsed():
     found = secret("", "# a comment", f"  {ONE}  ", TWO)
     assert found == Secrets(ONE.encode(), (ONE.encode(), TWO.encode()), none_accepted=False)
     assert secret("allow-none", ONE).proving is None
@@ -141,7 +143,7 @@ def test_files_of_secrets():
             secret(*lines)
 
 
-def test_no_secret_is_shown(tmp_path):
+def test_secrets_are_never_displayed(tmp_path):
     assert ONE not in repr(secret(ONE))
     with pytest.raises(SettingError) as error:
         secret("hunter2")
@@ -155,11 +157,11 @@ def both_up(a, b):
     return lambda: a.connected() == {"b": True} and b.connected() == {"a": True}
 
 
-async def test_nodes_with_one_secret_talk(net):
+async def test_nodes_with_the_same_secret_connect(net):
     a, b = await net.pair(secrets=secret(ONE))
     assert await net.ask(a, "b", "m", 5) == (("m", 5), None)
     assert (await net.ask_address(a, b.address))[1] is None
-    assert (await net.ask_address(a, a.address))[1] is None, "also oneself"
+    assert (await net.ask_address(a, a.address))[1] is None, "a request to itself works too"
     a.hello = a.hello._replace(http_address="elsewhere:1")
     await net.until(lambda: any(h.http_address == "elsewhere:1" for h in b.recorder.hellos))
 
@@ -172,7 +174,7 @@ async def test_nodes_with_one_secret_talk(net):
         (Secrets(), secret(ONE), "did not prove the peer secret"),
     ],
 )
-async def test_nodes_without_the_same_secret_do_not(net, ours, theirs, hint):
+async def test_nodes_with_different_secrets_do_not_connect(net, ours, theirs, hint):
     with capture_logs() as logs:
         a, b = await net.start("a", secrets=ours), await net.start("b", secrets=theirs)
         a.set_peers({"b": (b.address,)})
@@ -183,7 +185,7 @@ async def test_nodes_without_the_same_secret_do_not(net, ours, theirs, hint):
         assert hint in str(error)
     assert a.connected() == {"b": False}
     assert not a.recorder.hellos
-    assert not b.recorder.hellos, "nothing of the other is even looked at"
+    assert not b.recorder.hellos, "the peer's HELLO must not be processed"
     refused = [entry for entry in logs if entry["event"] == "peer_secret_refused"]
     assert len(refused) == 1
     assert hint in refused[0]["why"]
@@ -191,8 +193,8 @@ async def test_nodes_without_the_same_secret_do_not(net, ours, theirs, hint):
     assert TWO not in str(logs)
 
 
-async def test_a_secret_is_introduced_and_changed_without_a_pause(net):
-    """Each step on one node at a time; both directions work at every moment."""
+async def test_secret_can_be_enabled_and_rotated_without_downtime(net):
+    """Each step is applied to one node at a time, and both directions keep working throughout."""
     a, b = await net.pair()
     steps = (
         secret("allow-none", ONE), secret(ONE, "allow-none"), secret(ONE),
@@ -207,7 +209,7 @@ async def test_a_secret_is_introduced_and_changed_without_a_pause(net):
 
 
 class FakeListener:
-    """Plays a listener by hand: answers every connection with the same frames."""
+    """A listener that sends the same frames on every connection."""
 
     def __init__(self, *frames):
         self.frames = frames
@@ -232,8 +234,8 @@ class FakeListener:
         writer.close()
 
 
-async def test_who_does_not_know_the_secret_cannot_take_a_members_data(net):
-    """RC-47: "you were removed" is believed only from somebody who proved the secret."""
+async def test_removal_without_a_proof_is_ignored(net):
+    """RC-47: only a peer that has proved the secret can make a node give up its data."""
     gone = refused_frame(Refusal.REMOVED, "gone", net.hello("b"))
     a = await net.start("a", secrets=secret(ONE))
     async with FakeListener(gone) as fake:
@@ -246,8 +248,8 @@ async def test_who_does_not_know_the_secret_cannot_take_a_members_data(net):
     )
 
 
-async def test_a_dialler_is_not_talked_out_of_the_proof(net):
-    """A listener that just introduces itself, as one without a secret would."""
+async def test_dialer_rejects_a_listener_that_skips_the_proof(net):
+    """The listener sends a bare HELLO, like a node without a secret."""
     a = await net.start("a", secrets=secret(ONE, "allow-none"))
     async with FakeListener(hello_frame(net.hello("b"), Lane.FAST)) as fake:
         a.set_peers({"b": (fake.address,)})
@@ -255,8 +257,8 @@ async def test_a_dialler_is_not_talked_out_of_the_proof(net):
     assert not a.recorder.hellos
 
 
-async def test_a_removed_node_hears_it_from_its_own_cluster(net):
-    """The refusal itself is vouched for."""
+async def test_removal_with_a_proof_is_accepted(net):
+    """The REFUSED frame itself is wrapped in a proof."""
     a = await net.start("a", secrets=secret(ONE))
     b = await net.start("b", secrets=secret(ONE))
     b.is_removed = lambda node_id: node_id == "a"
@@ -275,7 +277,7 @@ async def test_a_removed_node_hears_it_from_its_own_cluster(net):
         [(framing.REQUEST, 1, "write", [])],
     ],
 )
-async def test_a_stranger_gets_nowhere(net, frames):
+async def test_client_without_the_secret_is_rejected(net, frames):
     a = await net.start("a", secrets=secret(ONE))
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
     for frame in frames:
@@ -287,8 +289,8 @@ async def test_a_stranger_gets_nowhere(net, frames):
     assert a.metrics.protocol_errors + a.metrics.secret_refused == 1
 
 
-async def test_an_old_build_reads_why_it_is_refused(net):
-    """Without the secret's frames: HELLO first, and a REFUSED frame as it knows it."""
+async def test_old_version_gets_a_readable_rejection(net):
+    """It sends HELLO first and gets a plain REFUSED frame, which it can parse."""
     a = await net.start("a", secrets=secret(ONE))
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
     writer.write(pack_frame(hello_frame(net.hello("b"), Lane.BULK)))

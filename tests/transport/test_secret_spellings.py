@@ -1,4 +1,4 @@
-"""A secret file as people save it is the same secret, also beside nodes of version 0.1.0."""
+"""A secret is the same however its file was saved, including in a cluster with 0.1.0 nodes."""
 
 import json
 import subprocess
@@ -23,7 +23,7 @@ FILES = {
     "spaces": f"  {ONE}\t\n\n".encode(),
 }
 NEW = {"utf-16": f"{ONE}\r\n".encode("utf-16"), "utf-16-be": f"\ufeff{ONE}".encode("utf-16-be")}
-"""What version 0.1.0 refuses."""
+"""File variants that version 0.1.0 rejects."""
 _OLD = """
 import json, sys
 from kvnode.agent_tls import read_secrets
@@ -39,17 +39,17 @@ def read(path, content):
     return read_secrets(load(["--data-dir=/d", f"--peer-secret-file={path}"], {}).config)
 
 
-def is_let_in(dialler, listener):
-    return dialler.proving in {text for one in listener.accepted for text in spellings(one)}
+def is_accepted(dialer, listener):
+    return dialer.proving in {text for one in listener.accepted for text in spellings(one)}
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [*product(FILES | NEW, repeat=2)])
-def test_every_way_to_save_a_secret_is_that_secret(ours, theirs, tmp_path):
+def test_all_file_variants_yield_the_same_secret(ours, theirs, tmp_path):
     files = FILES | NEW
-    assert is_let_in(read(tmp_path / "a", files[ours]), read(tmp_path / "b", files[theirs]))
+    assert is_accepted(read(tmp_path / "a", files[ours]), read(tmp_path / "b", files[theirs]))
 
 
-def test_nodes_of_version_0_1_0_with_the_same_file_are_let_in_and_let_us_in(tmp_path):
+def test_same_file_is_compatible_with_version_0_1_0_in_both_directions(tmp_path):
     remark = "\ufeff# the secret of the cluster\r\n"
     contents = [*FILES.values(), *((remark + text).encode() for text in (ONE, f"{ONE}\r\n{TWO}"))]
     paths = [tmp_path / str(number) for number in range(len(contents))]
@@ -68,13 +68,13 @@ def test_nodes_of_version_0_1_0_with_the_same_file_are_let_in_and_let_us_in(tmp_
         assert proving.encode() in {text for one in own.accepted for text in spellings(one)}
 
 
-def test_a_marked_file_may_begin_with_a_remark_or_allow_none(tmp_path):
+def test_byte_order_mark_can_precede_a_comment_or_allow_none(tmp_path):
     assert read(tmp_path / "a", f"\ufeff# mine\n{ONE}".encode()).accepted == (ONE.encode(),)
     found = read(tmp_path / "a", f"\ufeffallow-none\n{ONE}".encode())
     assert (found.proving, found.none_accepted) == (None, True)
 
 
-def test_what_is_no_text_is_refused_without_showing_it(tmp_path):
+def test_binary_file_is_rejected_without_showing_its_content(tmp_path):
     with pytest.raises(SettingError, match="line 2 is neither") as caught:
         read(tmp_path / "a", f"{ONE}\n".encode() + b"\xe9\xe8")
     assert ONE not in str(caught.value)

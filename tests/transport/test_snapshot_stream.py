@@ -18,7 +18,7 @@ META = SnapshotMeta(LogId(42, 7), Membership(frozenset({"a"}), members=(Member("
 
 
 class Source:
-    """Gives chunks one by one, as the driver does."""
+    """Supplies chunks one at a time, as the driver does."""
 
     def __init__(self, chunks, error=None):
         self.chunks = list(chunks)
@@ -53,14 +53,14 @@ async def test_all_chunks_arrive_in_order_and_done_means_durable(net):
     assert (a.metrics.snapshots_sent, b.metrics.snapshots_received) == (1, 1)
 
 
-async def test_an_empty_snapshot_is_one(net):
+async def test_empty_snapshot_is_transferred(net):
     a, b = await net.pair()
     assert await stream(a, "b", Source([])) is None
     assert (b.recorder.chunks, b.recorder.snapshot_ended) == ([], [True])
 
 
 async def test_a_slow_receiver_holds_the_sender_back(net):
-    """Back-pressure: at most a window of chunks is under way, whatever the snapshot's size."""
+    """Backpressure: at most one window of chunks is in flight, whatever the snapshot's size."""
     a, b = await net.pair()
     b.recorder.held_chunks = []
     source = Source([bytes(1000)] * 100)
@@ -68,7 +68,7 @@ async def test_a_slow_receiver_holds_the_sender_back(net):
     await net.until(lambda: b.recorder.held_chunks)
     for _ in range(20):
         await asyncio.sleep(0.002)
-    assert len(b.recorder.chunks) == 1, "one at a time to the handler"
+    assert len(b.recorder.chunks) == 1, "the handler gets one chunk at a time"
     assert source.asked <= a.settings.snapshot_window + 1
     while not future.done():
         while b.recorder.held_chunks:
@@ -102,7 +102,7 @@ async def test_window_depends_on_the_receivers_level_and_the_chunk_size(
 
 
 async def test_heartbeats_pass_while_a_snapshot_streams(net):
-    """RC-41: a connection of its own."""
+    """RC-41: the snapshot has its own connection."""
     a, b = await net.pair()
     b.recorder.held_chunks = []
     future = stream(a, "b", Source([bytes(1_000_000)] * 10))
@@ -115,7 +115,7 @@ async def test_heartbeats_pass_while_a_snapshot_streams(net):
     assert isinstance(await future, PeerUnreachable)
 
 
-async def test_the_receiver_may_refuse(net):
+async def test_receiver_can_reject_a_snapshot(net):
     a, b = await net.pair()
     b.recorder.snapshot_wanted = False
     error = await stream(a, "b", Source([b"x"]))
@@ -124,7 +124,7 @@ async def test_the_receiver_may_refuse(net):
     assert (b.recorder.chunks, b.recorder.snapshot_ended) == ([], [])
 
 
-async def test_a_receiver_of_another_mind_about_clusters_refuses(net):
+async def test_snapshot_is_rejected_until_the_receiver_accepts_the_cluster(net):
     a, b = await net.start("a", "c"), await net.start("b", "")
     net.connect(a, b)
     await net.until(lambda: a.connected() == {"b": True})
@@ -134,7 +134,7 @@ async def test_a_receiver_of_another_mind_about_clusters_refuses(net):
 
 
 async def test_a_chunk_that_cannot_be_stored_ends_the_stream(net):
-    """The receiver's disk failed: its error, not ours."""
+    """The receiver's disk failure must not look like a failure of the sender."""
     a, b = await net.pair()
     b.recorder.chunk_error = DiskFailed("full")
     error = await stream(a, "b", Source([b"x"] * 10))
@@ -143,7 +143,7 @@ async def test_a_chunk_that_cannot_be_stored_ends_the_stream(net):
     assert b.recorder.snapshot_ended == [False]
 
 
-async def test_an_end_that_cannot_be_stored_is_no_success(net):
+async def test_stream_fails_if_the_snapshot_cannot_be_made_durable(net):
     a, b = await net.pair()
     b.recorder.end_error = CorruptLog("hash")
     assert isinstance(await stream(a, "b", Source([b"x"])), PeerUnreachable)
@@ -159,7 +159,7 @@ async def test_a_source_that_fails_ends_the_stream_at_both_ends(net):
     assert await stream(a, "b", Source([b"y"])) is None, "the next one works"
 
 
-async def test_a_chunk_too_large_for_a_frame_is_refused_here(net):
+async def test_sender_rejects_a_chunk_that_is_too_large_for_a_frame(net):
     a, b = await net.pair()
     error = await stream(a, "b", Source([bytes(9_000_000)]))
     assert "does not fit" in str(error)
@@ -192,8 +192,8 @@ async def test_one_incoming_stream_at_a_time(net):
     assert await stream(c, "b", Source([b"y"])) is None
 
 
-async def test_a_stalled_stream_ends(net):
-    """A receiver that says nothing does not hold the sender for ever."""
+async def test_stalled_stream_times_out(net):
+    """A silent receiver does not block the sender forever."""
     settings = TransportSettings(snapshot_stall_s=0.1, ping_s=0.1)
     a, b = await net.pair(settings=settings)
     b.recorder.held_chunks = []
@@ -202,17 +202,17 @@ async def test_a_stalled_stream_ends(net):
     await net.until(lambda: b.recorder.snapshot_ended == [False])
     for done in b.recorder.held_chunks:
         done(None)
-    assert b.recorder.snapshot_ended == [False], "a late completion changes nothing"
+    assert b.recorder.snapshot_ended == [False], "a late callback must be ignored"
 
 
-async def test_a_source_that_gives_nothing_ends_the_stream(net):
+async def test_stalled_source_ends_the_stream(net):
     a, b = await net.pair(settings=TransportSettings(snapshot_stall_s=0.05))
     error = await stream(a, "b", lambda done: None)
     assert isinstance(error, PeerUnreachable)
     await net.until(lambda: b.recorder.snapshot_ended == [False])
 
 
-async def test_to_nobody(net):
+async def test_snapshot_to_an_unknown_peer_fails(net):
     a = await net.start("a")
     assert isinstance(await stream(a, "b", Source([])), PeerUnreachable)
 
@@ -239,7 +239,7 @@ CHUNK = (framing.SNAPSHOT_CHUNK, 1, crc32(b"x"), b"x")
         [(framing.SNAPSHOT_BEGIN, 7, 1, 1, b"no membership")],
         [BEGIN, BEGIN],
         [BEGIN, (framing.SNAPSHOT_CHUNK, 2, crc32(b"x"), b"x")],
-        [BEGIN, (framing.SNAPSHOT_CHUNK, 1, 12345, b"x")],  # damaged
+        [BEGIN, (framing.SNAPSHOT_CHUNK, 1, 12345, b"x")],  # wrong checksum
         [BEGIN, (framing.SNAPSHOT_CHUNK, 1, 0, b"")],
         [BEGIN, CHUNK, CHUNK],
         [BEGIN, CHUNK, (framing.SNAPSHOT_END, 2, 2)],  # a chunk is missing
@@ -250,8 +250,8 @@ CHUNK = (framing.SNAPSHOT_CHUNK, 1, crc32(b"x"), b"x")
         [BEGIN, CHUNK, (framing.SNAPSHOT_END, 1, 1), CHUNK],
     ],
 )
-async def test_a_stream_that_breaks_the_protocol_is_forgotten(net, frames):
-    """Whatever a peer sends, a snapshot that is not whole never counts as one."""
+async def test_stream_that_violates_the_protocol_is_discarded(net, frames):
+    """An incomplete snapshot is never accepted, whatever the peer sends."""
     a = await net.start("a")
     a.recorder.held_chunks = []
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
@@ -278,8 +278,8 @@ async def test_a_stream_that_breaks_the_protocol_is_forgotten(net, frames):
         [(framing.SNAPSHOT_CHUNK, 1, 1, b"")],
     ],
 )
-async def test_a_receiver_that_breaks_the_protocol_is_no_success(net, answers):
-    """``done(None)`` compacts the log at the sender: it must never be told by mistake."""
+async def test_protocol_violation_by_the_receiver_fails_the_stream(net, answers):
+    """The sender acts on ``done(None)``, so success must never be reported by mistake."""
     a = await net.start("a")
     hello = net.hello("b")
 

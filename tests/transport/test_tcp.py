@@ -1,4 +1,4 @@
-"""Nodes talk over real sockets on loopback."""
+"""``TcpTransport`` over real loopback sockets."""
 
 import asyncio
 import socket
@@ -28,7 +28,7 @@ def beat(sender="a", to="b", read_round=1):
 
 
 async def test_messages_arrive_in_order_and_one_call_is_one_batch(net):
-    """``send`` is one frame per call and lane; order within a lane is TCP's."""
+    """``send`` writes one frame per call and lane, and TCP preserves the order within a lane."""
     a, b = await net.pair()
     for number in range(50):
         a.send("b", [beat(read_round=number), TimeoutNow("a", "b", number)])
@@ -40,7 +40,7 @@ async def test_messages_arrive_in_order_and_one_call_is_one_batch(net):
 
 
 async def test_entries_arrive_unchanged(net):
-    """The bulk lane carries AppendEntries of any size below the bound."""
+    """The bulk lane carries AppendEntries of any size below the frame limit."""
     a, b = await net.pair()
     entries = tuple(Entry(i, 3, EntryKind.COMMAND, bytes(100_000)) for i in range(1, 61))
     message = AppendEntries("a", "b", 3, ZERO, entries, 0)
@@ -49,8 +49,8 @@ async def test_entries_arrive_unchanged(net):
     assert b.recorder.messages == [(a.hello, message)]
 
 
-async def test_several_messages_too_large_for_one_frame_travel_in_several(net):
-    """A frame has a bound; a call of the driver need not know it."""
+async def test_messages_too_large_for_one_frame_are_split_across_frames(net):
+    """The driver does not need to know the frame limit."""
     a, b = await net.pair()
     entries = tuple(Entry(i, 3, EntryKind.COMMAND, bytes(500_000)) for i in range(1, 12))
     messages = [AppendEntries("a", "b", 3, ZERO, entries, n) for n in range(3)]
@@ -59,8 +59,8 @@ async def test_several_messages_too_large_for_one_frame_travel_in_several(net):
     assert b.recorder.batches == [1, 1, 1]
 
 
-async def test_a_message_that_no_frame_can_carry_is_told_as_lost(net):
-    """The driver looks for another way; what was with it arrives."""
+async def test_message_too_large_for_any_frame_is_reported_as_lost(net):
+    """The other messages of the batch still arrive."""
     a, b = await net.pair()
     entries = (Entry(1, 1, EntryKind.COMMAND, bytes(9_000_000)),)
     small = AppendEntries("a", "b", 1, ZERO, (), 0)
@@ -71,8 +71,8 @@ async def test_a_message_that_no_frame_can_carry_is_told_as_lost(net):
     assert a.connected() == {"b": True}
 
 
-async def test_what_an_array_cannot_hold_costs_the_asker_no_connection(net):
-    """Neither as a question nor as an answer."""
+async def test_oversized_array_fails_the_request_but_keeps_the_connection(net):
+    """This holds for both requests and responses."""
     a, b = await net.pair()
     _, error = await net.ask(a, "b", "m", [0] * 9000)
     assert isinstance(error, LocalProtocolError)
@@ -83,15 +83,15 @@ async def test_what_an_array_cannot_hold_costs_the_asker_no_connection(net):
     assert a.connected() == {"b": True}
 
 
-async def test_sending_to_a_stranger_drops(net):
+async def test_messages_to_an_unknown_peer_are_dropped(net):
     """Best effort: nothing is buffered for a peer that is not connected."""
     a = await net.start("a")
     a.send("nobody", [beat()])
     assert a.metrics.peer("nobody").dropped == 1
 
 
-async def test_requests_are_answered_out_of_order(net):
-    """Answers find their request by number; a slow one holds up nobody."""
+async def test_responses_can_arrive_out_of_order(net):
+    """Responses are matched by request id, so a slow one delays no other."""
     a, b = await net.pair()
     b.recorder.hold = True
     first, second = net.ask(a, "b", "x", 1), net.ask(a, "b", "x", 2)
@@ -102,8 +102,8 @@ async def test_requests_are_answered_out_of_order(net):
     assert await first == ("first", None)
 
 
-async def test_requests_of_one_turn_leave_as_one_write(net):
-    """Forwarding hundreds of writes per turn must not cost a system call each."""
+async def test_requests_of_one_iteration_share_one_write(net):
+    """Forwarding hundreds of writes per iteration must not cost one system call each."""
     a, _ = await net.pair()
     connection = a._peers["b"].bulk.connection
     writes = []
@@ -136,7 +136,7 @@ async def test_requests_of_one_turn_leave_as_one_write(net):
     ],
 )
 async def test_errors_cross_the_wire(net, error):
-    """The caller sees the peer's error, with its class and what became of the request (RC-58)."""
+    """The caller gets the peer's error, including its class and ``took_effect`` (RC-58)."""
     a, b = await net.pair()
 
     def fail(method, payload):
@@ -151,7 +151,7 @@ async def test_errors_cross_the_wire(net, error):
     assert getattr(got, "leader_id", None) == getattr(error, "leader_id", None)
 
 
-async def test_an_answered_request_cannot_be_answered_again(net):
+async def test_second_response_to_a_request_raises(net):
     a, b = await net.pair()
     b.recorder.hold = True
     future = net.ask(a, "b")
@@ -163,8 +163,8 @@ async def test_an_answered_request_cannot_be_answered_again(net):
     assert await future == (1, None)
 
 
-async def test_an_answer_that_cannot_be_sent_is_an_error_at_the_asker(net):
-    """The asker learns of it at once instead of waiting for its deadline."""
+async def test_unencodable_response_becomes_an_error_for_the_caller(net):
+    """The caller fails immediately instead of waiting for its deadline."""
     a, b = await net.pair()
     b.recorder.answer = lambda method, payload: object()
     _, error = await net.ask(a, "b")
@@ -172,7 +172,7 @@ async def test_an_answer_that_cannot_be_sent_is_an_error_at_the_asker(net):
     assert error.took_effect == "unknown"
 
 
-async def test_a_request_that_is_not_answered_times_out_unknown(net):
+async def test_request_without_a_response_times_out_with_an_unknown_outcome(net):
     a, b = await net.pair()
     b.recorder.hold = True
     _, error = await net.ask(a, "b", timeout_s=0.1)
@@ -190,8 +190,8 @@ async def test_a_request_without_connection_took_no_effect(net):
     assert error.took_effect == "no"
 
 
-async def test_a_request_lost_with_its_connection_is_unknown_when_it_was_written(net):
-    """RC-58: what was given to the socket may have arrived."""
+async def test_written_request_has_an_unknown_outcome_after_a_disconnect(net):
+    """RC-58: a request that was written to the socket may have arrived."""
     a, b = await net.pair()
     b.recorder.hold = True
     written = net.ask(a, "b")
@@ -203,7 +203,7 @@ async def test_a_request_lost_with_its_connection_is_unknown_when_it_was_written
     b.recorder.held[0][0]("nobody listens any more")
 
 
-async def test_requests_under_way_are_bounded(net):
+async def test_number_of_pending_requests_is_limited(net):
     """RC-67."""
     settings = net.quick.__class__(requests_max=3, ping_s=0.1)
     a, b = await net.pair(settings=settings)
@@ -215,8 +215,8 @@ async def test_requests_under_way_are_bounded(net):
     await asyncio.gather(*futures[:3])
 
 
-async def test_ask_an_address_in_any_cluster_state(net):
-    """Bootstrap asks nodes that belong to no cluster yet, by address."""
+async def test_request_to_an_address_works_without_a_cluster(net):
+    """During bootstrap, nodes without a cluster are contacted by address."""
     a, b = await net.start("a", ""), await net.start("b", "")
     (hello, value), error = await net.ask_address(a, b.address, {"k": [1, b"x"]})
     assert error is None
@@ -224,8 +224,8 @@ async def test_ask_an_address_in_any_cluster_state(net):
     assert value == ("m", {"k": (1, b"x")})
 
 
-async def test_asking_oneself_works(net):
-    """Discovery lists every pod, this one too; the answer's id tells which it is."""
+async def test_node_can_send_a_request_to_its_own_address(net):
+    """Discovery lists this node's own pod too. The node id in the response identifies it."""
     a = await net.start("a")
     (hello, _), error = await net.ask_address(a, a.address)
     assert error is None
@@ -233,15 +233,15 @@ async def test_asking_oneself_works(net):
 
 
 @pytest.mark.parametrize("address", [None, "no port", "nowhere.invalid:1"])
-async def test_asking_nobody_took_no_effect(net, refusing, address):
+async def test_request_to_an_unreachable_address_takes_no_effect(net, refusing, address):
     a = await net.start("a")
     _, error = await net.ask_address(a, address or refusing)
     assert isinstance(error, PeerUnreachable | Timeout)
     assert error.took_effect == "no"
 
 
-async def test_asking_somebody_silent_times_out(net):
-    """Something listens, but it is no node."""
+async def test_request_to_a_silent_address_times_out(net):
+    """The port is open, but the listener is not a kvnode peer."""
     a = await net.start("a")
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -251,7 +251,7 @@ async def test_asking_somebody_silent_times_out(net):
 
 
 async def test_a_peer_that_restarts_is_found_again(net):
-    """Reconnect by itself, and tell the driver that messages may be lost."""
+    """The transport reconnects automatically and reports that messages may have been lost."""
     a, b = await net.pair()
     await b.close()
     await net.until(lambda: a.connected() == {"b": False})
@@ -263,8 +263,8 @@ async def test_a_peer_that_restarts_is_found_again(net):
     assert a.metrics.peer("b").connects >= 4
 
 
-async def test_a_node_that_appears_is_dialled_at_once(net):
-    """Its own greeting ends our back-off."""
+async def test_peer_that_connects_is_dialed_back_immediately(net):
+    """Its incoming connection ends the backoff."""
     slow = net.quick.__class__(backoff_min_s=30, backoff_max_s=30)
     a = await net.start("a", settings=slow)
     b = await net.start("b")
@@ -278,12 +278,12 @@ async def test_a_node_that_appears_is_dialled_at_once(net):
 
 
 async def test_names_that_moved_to_another_node_are_skipped(net):
-    """RC-53: the address answers, but as somebody else; the next candidate is right."""
+    """RC-53: the first address belongs to another node now, so the next candidate is used."""
     a, b, c = [await net.start(n) for n in "abc"]
     a.set_peers({"b": (c.address, b.address)})
     await net.until(lambda: a.connected() == {"b": True})
     a.set_peers({"b": (c.address,)})
-    assert a.connected() == {"b": True}, "what stands is left alone"
+    assert a.connected() == {"b": True}, "an established connection must stay open"
 
 
 async def test_peers_no_longer_listed_are_closed(net):
@@ -293,7 +293,7 @@ async def test_peers_no_longer_listed_are_closed(net):
     await net.until(lambda: all(c.dialed for c in b._connections))
 
 
-async def test_close_ends_everything_that_waits(net):
+async def test_close_fails_all_pending_requests(net):
     a, b = await net.pair()
     b.recorder.hold = True
     future = net.ask(a, "b")
@@ -307,8 +307,8 @@ async def test_close_ends_everything_that_waits(net):
     await a.close()
 
 
-async def test_hello_frames_are_small(net):
-    """A name longer than the bound must fail at the node that has it, not at its peers."""
+async def test_oversized_hello_is_rejected_locally(net):
+    """A name that is too long must fail on its own node rather than on its peers."""
     with pytest.raises(LocalProtocolError):
         await net.start(hello=net.hello(name="x" * HELLO_BYTES_MAX))
 
@@ -320,14 +320,14 @@ async def test_prev_is_a_log_id_after_the_wire(net):
     assert b.recorder.messages[0][1].prev == LogId(7, 4)
 
 
-async def test_a_payload_that_cannot_be_sent_is_an_error_of_that_request_alone(net):
+async def test_unencodable_payload_fails_only_its_own_request(net):
     a, _ = await net.pair()
     _, error = await net.ask(a, "b", "m", object())
     assert isinstance(error, LocalProtocolError)
     assert await net.ask(a, "b", "m", 1) == (("m", 1), None)
 
 
-async def test_an_error_answered_to_whoever_asks_an_address(net):
+async def test_request_to_an_address_returns_the_peers_error(net):
     a, b = await net.start("a"), await net.start("b")
 
     def fail(method, payload):
@@ -339,8 +339,8 @@ async def test_an_error_answered_to_whoever_asks_an_address(net):
     assert error.leader_id == "x"
 
 
-async def test_addresses_being_asked_are_bounded(net):
-    """RC-67: each has a socket."""
+async def test_number_of_requests_to_addresses_is_limited(net):
+    """RC-67: each request uses its own socket."""
     settings = net.quick.__class__(asks_max=2)
     a, b = await net.start("a", settings=settings), await net.start("b")
     b.recorder.hold = True
@@ -355,8 +355,8 @@ async def test_addresses_being_asked_are_bounded(net):
     assert (await net.ask_address(a, b.address))[1] is None
 
 
-async def test_a_name_server_that_hangs_does_not_hold_up_the_other_candidates(net):
-    """Dialled in parallel: a dead seed among living ones costs nothing."""
+async def test_hanging_lookup_does_not_delay_other_candidates(net):
+    """Candidates are dialed in parallel, so a dead seed address costs no time."""
     literal = ThreadResolver()
 
     async def resolve(address):
@@ -370,7 +370,7 @@ async def test_a_name_server_that_hangs_does_not_hold_up_the_other_candidates(ne
     await net.until(lambda: a.connected() == {"b": True})
 
 
-async def test_a_name_that_is_never_resolved_ends_in_an_error(net):
+async def test_name_resolution_times_out(net):
     async def resolve(address):
         await asyncio.sleep(60)
 
@@ -387,8 +387,8 @@ async def test_two_addresses_of_one_node_make_one_connection_per_lane(net):
     await net.until(lambda: len(b._connections) == 2 and len(a._connections) == 2)
 
 
-async def test_messages_queue_behind_requests_of_the_same_turn(net):
-    """One order per connection, and still one write."""
+async def test_messages_queue_behind_requests_of_the_same_iteration(net):
+    """The order on a connection is preserved, and everything still shares one write."""
     a, b = await net.pair()
     b.recorder.hold = True
     future = net.ask(a, "b")

@@ -1,4 +1,4 @@
-"""The same transport on the loop that real nodes use."""
+"""``TcpTransport`` on uvloop, which production nodes use."""
 
 import asyncio
 import random
@@ -47,8 +47,8 @@ def test_messages_requests_and_errors_on_uvloop(net_tools):
     uvloop.run(scenario())
 
 
-class _Forgotten:
-    """What uvloop leaves of a transport whose ``create_connection`` was cancelled after it had been made."""
+class _CanceledTransport:
+    """Mimics a uvloop transport whose ``create_connection`` was canceled after it had connected."""
 
     def is_closing(self) -> bool:
         return False
@@ -64,11 +64,11 @@ class _Forgotten:
 
 
 async def test_an_aborted_connection_is_not_written_to(net_tools):
-    """A dial that is called off in the very turn in which we learn our cluster must not cost the lesson."""
+    """A dial that is canceled just as the node learns its cluster id must not break the announcement."""
     strangers = (net_tools.hello(name)._replace(cluster_id="") for name in "ab")
     a, b = await connected(net_tools, *strangers)
     connection = next(c for c in a._connections if c.is_greeted)
-    real, connection._transport = connection._transport, _Forgotten()
+    real, connection._transport = connection._transport, _CanceledTransport()
     connection.abort("no longer needed")
     a.hello = a.hello._replace(cluster_id="c1")
     assert a.hello.cluster_id == "c1"

@@ -41,7 +41,7 @@ Drain = Callable[[Callable[[], None]], None]
 """Stops accepting client requests, finishes the pending ones and then calls its argument."""
 
 
-def no_clients(then: Callable[[], None]) -> None:
+def drain_nothing(then: Callable[[], None]) -> None:
     """Drain nothing: the ``Drain`` of a node that serves no clients."""
     then()
 
@@ -75,7 +75,7 @@ class Departure:
         self._quorum = quorum
         self._removal = removal
         self._done: Callable[[], None] | None = None
-        self._drain: Drain = no_clients
+        self._drain: Drain = drain_nothing
         self._scale: Scale | None = None
         self._scale_at = 0.0
         self._asking_scale = False
@@ -99,7 +99,7 @@ class Departure:
         *,
         leave: bool = False,
         patient: bool = True,
-        drain: Drain = no_clients,
+        drain: Drain = drain_nothing,
     ) -> None:
         """Start the shutdown.
 

@@ -17,45 +17,45 @@ from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.node import Node
 
-LOOK_S: Final = 3.0
-LOOKS: Final = 4
+CHECK_INTERVAL_S: Final = 3.0
+STUCK_CHECKS: Final = 4
 """A node is stuck after this many consecutive checks without a gain."""
-DISK_HUNG_S: Final = LOOKS * LOOK_S
+DISK_HUNG_S: Final = STUCK_CHECKS * CHECK_INTERVAL_S
 """A node is not ready while a write to its log has been pending for this long."""
 
 
 class Lag:
     """Tracks how far one node is behind across successive checks."""
 
-    __slots__ = ("_goal", "entries", "is_stuck", "looks")
+    __slots__ = ("_goal", "checks", "entries", "is_stuck")
 
     def __init__(self) -> None:
         self._goal = 0
         self.entries = 0
         """Number of committed entries that the node lacked at the last check."""
-        self.looks = 0
+        self.checks = 0
         """Consecutive checks in which the node was behind and did not gain."""
         self.is_stuck = False
 
-    def look(self, position: int, goal: int | None) -> bool:
+    def check(self, position: int, goal: int | None) -> bool:
         """Record the node's position and the commit index, if known. Return whether ``is_stuck``
         changed.
         """
         before, entries = self.is_stuck, max(0, (goal or self._goal) - position)
         if position >= self._goal:
-            self.looks, self.is_stuck = 0, False
+            self.checks, self.is_stuck = 0, False
         elif entries >= self.entries:
-            self.looks += 1
-            self.is_stuck = before or self.looks >= LOOKS
+            self.checks += 1
+            self.is_stuck = before or self.checks >= STUCK_CHECKS
         elif not before:
-            self.looks = 0
+            self.checks = 0
         self.entries, self._goal = entries, goal or self._goal
         return self.is_stuck is not before
 
     @property
     def stuck_s(self) -> float:
         """Seconds without a gain if the node is stuck, otherwise 0."""
-        return self.looks * LOOK_S if self.is_stuck else 0.0
+        return self.checks * CHECK_INTERVAL_S if self.is_stuck else 0.0
 
 
 class LagMonitor:
@@ -107,7 +107,7 @@ class LagMonitor:
         node = self._node
         self._stalled_s = stalled_s
         self._ticks += ticks
-        if self._ticks * node.settings.tick_s < LOOK_S:
+        if self._ticks * node.settings.tick_s < CHECK_INTERVAL_S:
             return
         self._ticks = 0
         if node.is_leader:
@@ -126,7 +126,7 @@ class LagMonitor:
             known = index if type(index) is int else None
             log = node.raft.log
             # The commit index alone would also advance over entries that are not synced yet.
-            if self._own.look(min(log.commit_index, log.stable_index), known):
+            if self._own.check(min(log.commit_index, log.stable_index), known):
                 self._report(node.raft.id, self._own)
 
     def _check_members(self) -> None:
@@ -136,14 +136,14 @@ class LagMonitor:
             lag = self._members[node_id] = known.get(node_id) or Lag()
             if self._is_copying_to(node_id):
                 continue
-            if lag.look(raft.match_index(node_id), raft.log.commit_index):
+            if lag.check(raft.match_index(node_id), raft.log.commit_index):
                 self._report(node_id, lag)
 
     def _report(self, node_id: NodeId, lag: Lag) -> None:
         member = self._node.raft.membership.member(node_id)
         fields = {"member": member.name if member is not None else node_id, "behind": lag.entries}
         event = "member_stuck" if lag.is_stuck else "member_caught_up"
-        self._node.trace(event, {**fields, "seconds": lag.looks * LOOK_S})
+        self._node.trace(event, {**fields, "seconds": lag.checks * CHECK_INTERVAL_S})
 
     def stuck_s(self, node_id: NodeId) -> float:
         """Leader: return how long a member has been stuck, in seconds, or 0 if it is not."""

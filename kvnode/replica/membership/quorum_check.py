@@ -55,7 +55,7 @@ class QuorumCheck:
     def is_possible(self) -> bool:
         """Whether waiting can help. It cannot with only one or two voters, or if this node is a learner."""
         raft = self._node.raft
-        return can_go(raft.id, raft.membership.voters)
+        return is_expendable(raft.id, raft.membership.voters)
 
     def staying(self) -> frozenset[NodeId]:
         """Return the other voters that are connected and not stopping."""
@@ -77,7 +77,7 @@ class QuorumCheck:
         return frozenset(hello.node_id for hello in hellos if hello and hello.stopping)
 
 
-def can_go(own: NodeId, voters: Set[NodeId]) -> bool:
+def is_expendable(own: NodeId, voters: Set[NodeId]) -> bool:
     """Return whether ``own`` is a voter and the other voters are numerous enough to form a quorum."""
     return own in voters and len(voters) - 1 >= majority(len(voters))
 
@@ -99,7 +99,7 @@ def missing_voters(
         staying: The voters that are connected and have not announced a shutdown.
     """
     others = voters - {own}
-    if not can_go(own, voters) or not staying:
+    if not is_expendable(own, voters) or not staying:
         return frozenset()
     before = {node_id for node_id in stopping if node_id < own}
     available = (healthy & others) - before

@@ -1,4 +1,4 @@
-"""Hints about addresses: best first, bounded, and never an identity (RC-53)."""
+"""The address book: candidate order and size limits (RC-53)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def hello(number: int, address: str) -> Hello:
     return Hello(1, "c", NodeId(f"id{number}"), f"kv-{number}", 1, address, "", 3)
 
 
-def test_what_discovery_names_after_the_member_comes_first() -> None:
+def test_discovered_address_named_after_the_member_comes_first() -> None:
     book = AddressBook()
     book.seeds = ["kv-2.svc:8300", "kv-1.svc:8300", "10.9.9.9:8300"]
     book.learn(hello(1, "10.1.1.1:8300"))
@@ -29,28 +29,28 @@ def test_what_discovery_names_after_the_member_comes_first() -> None:
     )  # fmt: skip
 
 
-def test_our_own_address_and_repetitions_are_left_out() -> None:
+def test_own_address_and_duplicates_are_skipped() -> None:
     book = AddressBook()
     book.seeds = ["10.0.0.1:8300", "own:1"]
     book.learn(hello(1, "10.0.0.1:8300"))
     assert book.candidates(NodeId("id1"), MEMBERSHIP, "own:1") == ("10.0.0.1:8300",)
 
 
-def test_an_address_where_another_member_was_heard_is_not_tried() -> None:
+def test_address_of_another_member_is_not_tried() -> None:
     book = AddressBook()
     book.seeds = ["10.9.9.2:8300"]
     book.learn(hello(2, "10.9.9.2:8300"))
     assert "10.9.9.2:8300" not in book.candidates(NodeId("id1"), MEMBERSHIP, "own:1")
 
 
-def test_a_stranger_is_tried_where_it_was_heard() -> None:
+def test_non_member_is_tried_at_its_last_known_address() -> None:
     book = AddressBook()
     book.learn(Hello(1, "c", NodeId("x"), "x", 1, "x:1", "", 0))
     assert book.candidates(NodeId("x"), MEMBERSHIP, "own:1") == ("x:1",)
     assert book.candidates(NodeId("y"), MEMBERSHIP, "own:1") == ()
 
 
-def test_news_are_what_was_not_known() -> None:
+def test_learn_reports_whether_the_hello_changed() -> None:
     book = AddressBook()
     assert book.learn(hello(1, "a:1"))
     assert not book.learn(hello(1, "a:1"))
@@ -59,7 +59,7 @@ def test_news_are_what_was_not_known() -> None:
     assert book.address(MEMBERS[2]) == "10.0.0.2:8300"
 
 
-def test_the_book_is_bounded() -> None:
+def test_address_book_size_is_limited() -> None:
     """RC-67."""
     book = AddressBook()
     for number in range(KNOWN_MAX + 10):
@@ -70,13 +70,13 @@ def test_the_book_is_bounded() -> None:
     assert len(book.candidates(NodeId("id1"), MEMBERSHIP, "own:1")) == CANDIDATES_MAX
 
 
-def test_labels_of_hosts() -> None:
+def test_host_label_is_the_first_label_of_the_host() -> None:
     assert host_label("kv-1.kv.default.svc:8300") == "kv-1"
     assert host_label("localhost:8300") == "localhost"
 
 
-def test_what_others_heard_counts_while_it_is_newer() -> None:
-    """By the number of the start: an address changes with a restart only."""
+def test_relayed_address_is_used_only_while_it_is_newer() -> None:
+    """Boot numbers decide, because an address changes only with a restart."""
     book = AddressBook()
     book.learn(hello(1, "old:1"))
     assert not book.learn_address(NodeId("id1"), 1, "as-old:1")
@@ -92,7 +92,7 @@ def test_what_others_heard_counts_while_it_is_newer() -> None:
     assert len(book._relayed) <= KNOWN_MAX
 
 
-def test_who_was_seen_lately_is_bounded_and_told_by_cluster() -> None:
+def test_recently_seen_nodes_are_limited_and_filtered_by_cluster() -> None:
     book = AddressBook()
     for number in range(SEEN_LATELY_MAX + 5):
         theirs = "c" if number % 2 else "d"

@@ -1,4 +1,4 @@
-"""The leader's judgement of its members."""
+"""Autopilot health reports, dead server cleanup, force-leave and manual joins."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
 
 
 def apply(cluster: Cluster, machine: Machine, **changes: object) -> None:
-    """Set what a test asks for, the rest as it is."""
+    """Change the given autopilot parameters and keep the others."""
     command = AutopilotSet(*machine.replica.autopilot_configuration()[:8])._replace(**changes)
     answers = machine.ask(command)
     cluster.until(lambda: answers.calls)
@@ -46,7 +46,7 @@ def names(machine: Machine) -> list[str]:
     return sorted(machine.replica.raft.membership.voters)
 
 
-def test_everybody_is_healthy_at_first_from_any_node() -> None:
+def test_every_node_reports_a_new_cluster_as_healthy() -> None:
     cluster, leader = start()
     cluster.run(2.0)
     for machine in cluster.machines:
@@ -73,23 +73,24 @@ def test_a_silent_member_is_unhealthy_and_not_alive() -> None:
     lost = found.servers[2]
     assert (lost.healthy, lost.alive, lost.voter) == (False, False, True)
     assert lost.last_contact_ms >= 2500
-    assert 2000 <= lost.stable_ms <= 3500  # it has been unhealthy for so long
+    assert 2000 <= lost.stable_ms <= 3500  # the time since it became unhealthy
     cluster.machines[2].start()
     cluster.run(3.0)
     assert health(cluster, leader).healthy
 
 
-def test_the_contact_threshold_decides() -> None:
+def test_health_follows_the_last_contact_threshold() -> None:
     cluster, leader = start()
     apply(cluster, leader, last_contact_threshold_ns=60 * NS)
     cluster.machines[2].kill()
     cluster.run(0.5)
-    assert health(cluster, leader).servers[2].healthy  # still within the election time-out
+    assert health(cluster, leader).servers[2].healthy  # still within the election timeout
     cluster.run(10.0)
-    assert not health(cluster, leader).servers[2].healthy  # dead is unhealthy, whatever is set
+    # a dead member is unhealthy at any threshold
+    assert not health(cluster, leader).servers[2].healthy
 
 
-def test_who_is_too_far_behind_is_unhealthy() -> None:
+def test_member_with_too_many_trailing_logs_is_unhealthy() -> None:
     cluster, leader = start()
     apply(cluster, leader, max_trailing_logs=3)
     slow = cluster.machines[2]
@@ -105,7 +106,7 @@ def test_who_is_too_far_behind_is_unhealthy() -> None:
     assert health(cluster, leader).healthy
 
 
-def test_a_learner_is_promoted_after_the_time_that_is_set() -> None:
+def test_learner_is_promoted_after_the_configured_stabilization_time() -> None:
     cluster, leader = start(promote_stable_s=0.1)
     apply(cluster, leader, server_stabilization_ns=5 * NS)
     cluster.add("n3").start()
@@ -118,7 +119,7 @@ def test_a_learner_is_promoted_after_the_time_that_is_set() -> None:
 # -- dead members
 
 
-def test_a_dead_member_is_removed_after_the_grace() -> None:
+def test_dead_member_is_removed_after_the_grace_period() -> None:
     cluster, leader = start(4, dead_server_grace_s=5.0)
     cluster.run(1.0)
     cluster.machines[3].kill()
@@ -129,22 +130,22 @@ def test_a_dead_member_is_removed_after_the_grace() -> None:
     assert len(leader.events("dead_member_removed")) == 1
 
 
-def test_a_cluster_of_three_gives_nobody_up() -> None:
-    """It would tolerate no more failures without the dead one, and could not take it back at once."""
+def test_cluster_of_three_keeps_its_dead_member() -> None:
+    """Removing it would not improve failure tolerance, and would slow down its return."""
     cluster, leader = start(dead_server_grace_s=2.0)
     cluster.machines[2].kill()
     cluster.run(20.0)
     assert names(leader) == ["n0", "n1", "n2"]
 
 
-def test_once_a_replacement_votes_the_dead_one_goes() -> None:
+def test_dead_member_is_removed_once_a_replacement_votes() -> None:
     cluster, leader = start(dead_server_grace_s=4.0)
     cluster.machines[2].kill()
     cluster.add("n3").start()
     cluster.until(lambda: names(leader) == ["n0", "n1", "n3"], 30.0)
 
 
-def test_who_comes_back_in_time_stays_and_its_grace_begins_anew() -> None:
+def test_member_that_returns_in_time_restarts_its_grace_period() -> None:
     cluster, leader = start(5, dead_server_grace_s=5.0)
     flaky = cluster.machines[4]
     for _ in range(3):
@@ -155,7 +156,7 @@ def test_who_comes_back_in_time_stays_and_its_grace_begins_anew() -> None:
     assert len(names(leader)) == 5
 
 
-def test_half_of_the_voters_are_never_given_up() -> None:
+def test_no_voter_is_removed_while_too_many_are_unreachable() -> None:
     cluster, leader = start(5, dead_server_grace_s=2.0)
     cluster.machines[3].kill()
     cluster.machines[4].kill()
@@ -167,7 +168,7 @@ def test_half_of_the_voters_are_never_given_up() -> None:
 @pytest.mark.parametrize(
     "changes", [{"cleanup_dead_servers": False}, {"min_quorum": 5}], ids=["off", "min_quorum"]
 )
-def test_the_parameters_forbid_it(changes: dict[str, object]) -> None:
+def test_configuration_can_prevent_the_cleanup(changes: dict[str, object]) -> None:
     cluster, leader = start(5, dead_server_grace_s=2.0)
     apply(cluster, leader, **changes)
     cluster.machines[4].kill()
@@ -175,14 +176,14 @@ def test_the_parameters_forbid_it(changes: dict[str, object]) -> None:
     assert len(names(leader)) == 5
 
 
-def test_no_grace_means_never() -> None:
+def test_zero_grace_period_disables_the_cleanup() -> None:
     cluster, leader = start(5, dead_server_grace_s=0.0)
     cluster.machines[4].kill()
     cluster.run(20.0)
     assert len(names(leader)) == 5
 
 
-def test_a_new_leader_counts_the_silence_anew() -> None:
+def test_new_leader_restarts_the_grace_period() -> None:
     cluster, leader = start(5, dead_server_grace_s=6.0)
     cluster.machines[4].kill()
     cluster.run(4.0)
@@ -200,7 +201,7 @@ def test_a_new_leader_counts_the_silence_anew() -> None:
 
 
 @pytest.mark.parametrize("asked", [0, 1])
-def test_force_leave_removes_whom_nothing_is_heard_of(asked: int) -> None:
+def test_force_leave_removes_an_unreachable_member(asked: int) -> None:
     cluster, leader = start()
     cluster.machines[2].kill()
     cluster.run(3.0)
@@ -211,7 +212,7 @@ def test_force_leave_removes_whom_nothing_is_heard_of(asked: int) -> None:
     cluster.until(lambda: names(leader) == ["n0", "n1"])
 
 
-def test_force_leave_spares_the_living_and_knows_no_strangers() -> None:
+def test_force_leave_keeps_live_members_and_reports_unknown_names() -> None:
     cluster, leader = start()
     cluster.run(1.0)
     for name, known in (("n2", True), ("nobody", False)):
@@ -222,14 +223,14 @@ def test_force_leave_spares_the_living_and_knows_no_strangers() -> None:
     assert len(names(leader)) == 3
 
 
-# -- over the wire
+# -- encoding
 
 
-def test_a_judgement_comes_back_as_it_was() -> None:
+def test_health_report_round_trips() -> None:
     cluster, leader = start()
     cluster.run(1.0)
-    judged = leader.replica.autopilot.judge()
-    assert decode_health(encode_health(judged)) == judged
+    report = leader.replica.autopilot.judge()
+    assert decode_health(encode_health(report)) == report
 
 
 GOOD: list[object] = ["id", "n", "a:1", True, True, True, 0, 1, 1, True, 5]
@@ -242,7 +243,7 @@ GOOD: list[object] = ["id", "n", "a:1", True, True, True, 0, 1, 1, True, 5]
         [True, 1, [[*GOOD[:-1], "5"]]], [True, 1, [GOOD[:-1]]], [True, 1, [{}]],
     ],
 )  # fmt: skip
-def test_what_is_no_judgement_is_refused(value: object) -> None:
+def test_malformed_health_report_is_rejected(value: object) -> None:
     assert decode_health([True, 1, [GOOD]]).servers == (ServerHealth(*GOOD),)  # type: ignore[arg-type]
     with pytest.raises(RemoteProtocolError):
         decode_health(value)
@@ -251,8 +252,8 @@ def test_what_is_no_judgement_is_refused(value: object) -> None:
 # -- join
 
 
-def lonely(cluster: Cluster, name: str) -> Machine:
-    """A new node to which discovery names nobody."""
+def start_undiscovered(cluster: Cluster, name: str) -> Machine:
+    """Start a new node for which discovery returns no addresses."""
     machine = cluster.add(name)
     machine.seeds = []
     machine.start()
@@ -268,21 +269,21 @@ def join(cluster: Cluster, machine: Machine, address: str) -> Answers:
     return answers
 
 
-def test_a_node_that_knew_nobody_joins_where_it_is_told_to() -> None:
+def test_node_without_discovered_peers_joins_the_given_address() -> None:
     cluster, leader = start()
-    new = lonely(cluster, "n3")
+    new = start_undiscovered(cluster, "n3")
     assert join(cluster, new, "n1:1").value == "n1"
     cluster.until(lambda: "n3" in names(leader))
 
 
-def test_a_member_can_be_told_of_a_newcomer() -> None:
+def test_member_can_invite_a_new_node() -> None:
     cluster, leader = start()
-    new = lonely(cluster, "n3")
-    assert join(cluster, leader, "n3").value == "n3"  # without a port: our own
+    new = start_undiscovered(cluster, "n3")
+    assert join(cluster, leader, "n3").value == "n3"  # the port defaults to this node's own
     cluster.until(lambda: new.replica.cluster_id and "n3" in names(leader))
 
 
-def test_where_nobody_listens_is_said() -> None:
+def test_join_fails_for_an_unreachable_or_invalid_address() -> None:
     cluster, leader = start()
     assert isinstance(join(cluster, leader, "n9:1").error, PeerUnreachable | Timeout)
     assert isinstance(join(cluster, leader, "n9:port").error, BadRequest)
@@ -298,9 +299,9 @@ def test_another_cluster_is_not_joined() -> None:
     assert names(leader) == ["n0", "n1", "n2"]
 
 
-def test_invitations_are_bounded() -> None:
+def test_number_of_manual_join_addresses_is_limited() -> None:
     cluster, _ = start()
-    new = lonely(cluster, "n3")
+    new = start_undiscovered(cluster, "n3")
     for number in range(100):
         new.replica.invitations.add(f"host-{number}:1")
     new.replica.invitations.add("x" * 1000)

@@ -1,4 +1,4 @@
-"""Who founds a cluster, and when a promise to one is void (RC-55)."""
+"""Which node bootstraps a cluster, and when a pledge is void (RC-55)."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ def answer(name: str, *, empty: bool = True, expect: int = 3, node_id: str = "")
         ([answer("kv-1"), answer("kv-1", node_id="x")], "two nodes are named kv-1"),
     ],
 )
-def test_the_first_by_name_founds_with_all_that_are_expected(
+def test_first_node_by_name_bootstraps_with_all_expected_nodes(
     answers: list[Answer], found: list[str] | str
 ) -> None:
     chosen = founders(OWN, 3, answers)
     assert (chosen if isinstance(chosen, str) else [member.name for member in chosen]) == found
 
 
-def test_a_pledge_is_void_only_when_its_cluster_certainly_never_came_to_be() -> None:
+def test_pledge_is_void_only_if_its_cluster_was_certainly_never_created() -> None:
     other = Member(NodeId("id-1"), "kv-1", "kv-1:1")
     pledge = Pledge("c", other.node_id, (OWN, other))
     promised = answer("kv-1")._replace(pledged_to="c")
     assert not pledge.is_void(OWN.node_id, [])
-    assert not pledge.is_void(OWN.node_id, [promised]), "it is still at it"
-    assert not pledge.is_void(OWN.node_id, [answer("kv-1", empty=False)]), "it may have written it"
+    assert not pledge.is_void(OWN.node_id, [promised]), "it is still bootstrapping"
+    assert not pledge.is_void(OWN.node_id, [answer("kv-1", empty=False)]), "it may have a cluster"
     assert not pledge.is_void(OWN.node_id, [answer("kv-2")]), "another node cannot know"
     assert pledge.is_void(OWN.node_id, [answer("kv-1")])
     assert pledge.is_void(OWN.node_id, [answer("kv-1", node_id="new")]), "its volume was emptied"
     assert pledge.is_void(other.node_id, []), "the bootstrapper's own log is empty"
 
 
-def test_a_pledge_binds_until_its_bootstrapper_answers_from_another_cluster() -> None:
+def test_pledge_binds_until_its_bootstrapper_belongs_to_another_cluster() -> None:
     other = Member(NodeId("id-1"), "kv-1", "kv-1:1")
     pledge = Pledge("c", other.node_id, (OWN, other))
     assert pledge.allows("c", NodeId("anybody"))

@@ -1,4 +1,4 @@
-"""Waiting until a change of the membership is committed, without wishful thinking."""
+"""Waiting for the commit of a membership change."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kvnode.raft.types import Index, LogId, Term
 from tests.replica.harness import Cluster
 
 
-def test_a_change_is_done_only_when_its_very_entry_is_committed() -> None:
+def test_change_succeeds_only_if_its_own_entry_is_committed() -> None:
     cluster = Cluster(3).found()
     replica = cluster.led_by(0).replica
     log = replica.raft.log
@@ -27,7 +27,7 @@ def test_a_change_is_done_only_when_its_very_entry_is_committed() -> None:
     assert seen["never"][0].took_effect == "unknown"
 
 
-def test_at_the_end_nobody_waits_for_a_commit() -> None:
+def test_shutdown_fails_all_waiters() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.isolate(leader)

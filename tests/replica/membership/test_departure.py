@@ -1,4 +1,4 @@
-"""Stopping: who is scaled away is removed first; who will come back stays a member (RC-57)."""
+"""Graceful shutdown: a node that was scaled away leaves the cluster, and a restarting one stays (RC-57)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.replica.membership.test_scaling import StatefulSet, start, voters
 
 
 def stop(*machines: Machine, leave: bool = False) -> list[str]:
-    """Ask for the end of each; names are added as they end, and their processes with them."""
+    """Start a graceful shutdown of each machine. The returned list collects their names as they exit."""
     ended: list[str] = []
 
     def done(machine: Machine) -> None:
@@ -39,8 +39,10 @@ def scaled(
 
 @pytest.mark.parametrize("leader", range(5))
 @pytest.mark.parametrize("replicas", [1, 2, 3])
-def test_five_become_fewer_in_one_step(replicas: int, leader: int) -> None:
-    """All get SIGTERM at once, the leader perhaps among them; who stays are the only voters, and lead."""
+def test_five_nodes_scale_down_in_one_step(replicas: int, leader: int) -> None:
+    """All surplus nodes, possibly including the leader, get SIGTERM together. Only the others stay
+    voters.
+    """
     cluster, _ = scaled(5, replicas, leader)
     staying, going = cluster.machines[:replicas], cluster.machines[replicas:]
     order = list(going)
@@ -54,13 +56,13 @@ def test_five_become_fewer_in_one_step(replicas: int, leader: int) -> None:
     cluster.until(lambda: answers.calls)
     assert answers.error is None
     for machine in going:
-        assert machine.identity.aside, "its next start must not begin with the old state"
-        assert machine.fatal is None, "it left on purpose: no failure"
+        assert machine.identity.aside, "its next start must not use the old state"
+        assert machine.fatal is None, "leaving the cluster is not a failure"
         assert machine.events("left_cluster")
 
 
-def test_a_leader_hands_over_to_somebody_who_stays() -> None:
-    """Whoever holds most may be about to stop as well."""
+def test_leader_transfers_leadership_to_a_node_that_stays() -> None:
+    """The most up-to-date voter may be about to stop too."""
     cluster, _ = scaled(5, 1, 4)
     ended = stop(*cluster.machines[1:])
     cluster.until(lambda: len(ended) == 4, 20.0)
@@ -76,7 +78,7 @@ def test_a_restart_changes_no_membership() -> None:
 
 
 @pytest.mark.parametrize("failure", ["", "the API server is down"])
-def test_scaled_to_zero_or_unknown_everybody_stays_a_member(failure: str) -> None:
+def test_all_nodes_stay_members_if_the_size_is_zero_or_unknown(failure: str) -> None:
     cluster, statefulset = scaled(3, 0, 0)
     statefulset.failure = failure
     ended = stop(*cluster.machines)
@@ -88,7 +90,7 @@ def test_scaled_to_zero_or_unknown_everybody_stays_a_member(failure: str) -> Non
     assert voters(cluster.machines[1]) == ["n0", "n1", "n2"]
 
 
-def test_a_slow_api_server_does_not_hold_up_the_hand_over() -> None:
+def test_slow_api_server_does_not_delay_the_leadership_transfer() -> None:
     cluster, statefulset = scaled(3, 3, 0)
     statefulset.delay_s = 60.0
     ended = stop(cluster.machines[0])
@@ -99,10 +101,10 @@ def test_a_slow_api_server_does_not_hold_up_the_hand_over() -> None:
     assert voters(cluster.machines[1]) == ["n0", "n1", "n2"]
 
 
-def test_who_is_wanted_again_gives_up_its_removal() -> None:
-    """5 → 3 → 5 while the pods still stop: the size is read anew before each try."""
+def test_node_that_is_wanted_again_stops_requesting_its_removal() -> None:
+    """5 → 3 → 5 while the pods are still stopping: the size is reread before each attempt."""
     cluster, statefulset = scaled(3, 1, 0)
-    cluster.machines[1].kill()  # so that 2 cannot be spared yet
+    cluster.machines[1].kill()  # so that removing n2 would break the quorum
     ended = stop(cluster.machines[2])
     cluster.run(5.0)
     assert ended == []
@@ -113,8 +115,8 @@ def test_who_is_wanted_again_gives_up_its_removal() -> None:
     assert not cluster.machines[2].identity.aside
 
 
-def test_who_waits_for_its_removal_takes_requests() -> None:
-    """Its clients may not know yet that it stops; up to half a minute passes."""
+def test_node_serves_requests_while_it_waits_for_its_removal() -> None:
+    """The wait can last half a minute, and its clients may not know yet that it is stopping."""
     cluster, _ = scaled(3, 1, 0)
     cluster.machines[1].kill()
     stop(cluster.machines[2])
@@ -126,7 +128,7 @@ def test_who_waits_for_its_removal_takes_requests() -> None:
 
 
 @pytest.mark.parametrize("going", [0, 2])
-def test_requests_are_answered_until_the_port_is_closed(going: int) -> None:
+def test_requests_are_served_until_the_port_is_closed(going: int) -> None:
     cluster, _ = scaled(3, 3, 0)
     machine = cluster.machines[going]
     last: list[Answers] = []
@@ -142,8 +144,8 @@ def test_requests_are_answered_until_the_port_is_closed(going: int) -> None:
     assert last[0].calls == 1
 
 
-def test_who_cannot_be_spared_ends_as_a_member_after_the_time_out() -> None:
-    """Below a live majority nobody is removed; nothing is lost when it comes back."""
+def test_node_needed_for_the_quorum_stops_as_a_member_after_the_timeout() -> None:
+    """No removal may break the quorum, and the node keeps its data for its return."""
     cluster, _ = scaled(3, 1, 0, removal_timeout_s=8.0)
     cluster.machines[1].kill()
     ended = stop(cluster.machines[2])
@@ -154,8 +156,8 @@ def test_who_cannot_be_spared_ends_as_a_member_after_the_time_out() -> None:
     cluster.until(lambda: cluster.leader() is not None)
 
 
-def test_a_dead_one_is_removed_first_so_that_the_stopping_one_can_be_spared() -> None:
-    """3 → 1 with one of the two dead: the leader's grace is shorter than the stopping node's patience."""
+def test_dead_member_is_removed_first_so_that_the_stopping_one_can_leave() -> None:
+    """3 → 1 with one node dead: the leader's grace period is shorter than the other's removal timeout."""
     cluster, _ = scaled(3, 1, 0)
     cluster.machines[1].kill()
     ended = stop(cluster.machines[2])
@@ -164,7 +166,7 @@ def test_a_dead_one_is_removed_first_so_that_the_stopping_one_can_be_spared() ->
     assert cluster.machines[2].identity.aside
 
 
-def test_an_api_server_that_fails_midway_neither_removes_nor_gives_up() -> None:
+def test_api_server_failure_pauses_the_removal() -> None:
     cluster, statefulset = scaled(3, 1, 0)
     cluster.machines[1].kill()
     ended = stop(cluster.machines[2])
@@ -178,7 +180,7 @@ def test_an_api_server_that_fails_midway_neither_removes_nor_gives_up() -> None:
     assert voters(cluster.machines[0]) == ["n0"]
 
 
-def test_told_to_leave_a_node_is_removed_without_any_api_server() -> None:
+def test_explicit_leave_needs_no_api_server() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     ended = stop(cluster.machines[0], leave=True)
@@ -188,7 +190,7 @@ def test_told_to_leave_a_node_is_removed_without_any_api_server() -> None:
     assert cluster.machines[0].fatal is None
 
 
-def test_a_cluster_of_one_that_is_told_to_leave_just_stops() -> None:
+def test_single_node_stops_without_leaving() -> None:
     cluster = Cluster(1).found()
     cluster.led_by(0)
     ended = stop(cluster.machines[0], leave=True)
@@ -196,7 +198,7 @@ def test_a_cluster_of_one_that_is_told_to_leave_just_stops() -> None:
     assert not cluster.machines[0].identity.aside
 
 
-def test_an_old_volume_comes_back_as_a_new_member() -> None:
+def test_node_with_an_old_volume_rejoins_as_a_new_member() -> None:
     """3 → 5 → 3 → 5."""
     cluster, statefulset = scaled(5, 3, 0)
     going = cluster.machines[3:]
@@ -204,7 +206,7 @@ def test_an_old_volume_comes_back_as_a_new_member() -> None:
     cluster.until(lambda: len(ended) == 2, 20.0)
     cluster.until(lambda: voters(cluster.machines[0]) == ["n0", "n1", "n2"])
     statefulset.replicas = 5
-    for machine in going:  # the next start sets the marked data aside
+    for machine in going:  # the next start quarantines the marked data
         assert machine.identity.aside
         machine.wipe()
         machine.start()

@@ -1,4 +1,4 @@
-"""One cluster, whatever crashes, whoever sees whom, and however late a message is (RC-50, RC-55, RC-56)."""
+"""Exactly one cluster forms, despite crashes, partitions and delayed messages (RC-50, RC-55, RC-56)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def start(count: int = 3, **settings: Any) -> Cluster:
 
 
 def formed(cluster: Cluster) -> bool:
-    """Everybody belongs, and there is a leader whose data everybody may change."""
+    """Whether all nodes belong to a cluster that has a leader and accepts writes."""
     leader = cluster.leader()
     return (
         leader is not None
@@ -43,14 +43,14 @@ def hello(machine: Machine, **changes: Any) -> Hello:
     return machine.transport.hello._replace(**changes)
 
 
-def take(machine: Machine, sender: Hello, pledge: str | Pledge) -> list[bool]:
-    """Ask a machine for its pledge; what it says arrives in the list."""
-    said: list[bool] = []
+def request_pledge(machine: Machine, sender: Hello, pledge: str | Pledge) -> list[bool]:
+    """Ask a machine for its pledge. Its response is appended to the returned list."""
+    responses: list[bool] = []
     payload = pledge.encode() if isinstance(pledge, Pledge) else pledge
     machine.replica.formation.serve_pledge(
-        sender, payload, lambda given, _error: said.append(given)
+        sender, payload, lambda given, _error: responses.append(given)
     )
-    return said
+    return responses
 
 
 def pledge_of(cluster: Cluster, bootstrapper: int, name: str = "c1") -> Pledge:
@@ -58,11 +58,11 @@ def pledge_of(cluster: Cluster, bootstrapper: int, name: str = "c1") -> Pledge:
     return Pledge(name, members[bootstrapper].node_id, members)
 
 
-# -- the plain story ----------------------------------------------------------------------------------
+# -- normal bootstrap ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
-def test_all_that_are_expected_found_one_cluster(count: int) -> None:
+def test_expected_nodes_bootstrap_one_cluster(count: int) -> None:
     cluster = start(count)
     cluster.until(lambda: formed(cluster))
     check_one_cluster(cluster)
@@ -71,7 +71,7 @@ def test_all_that_are_expected_found_one_cluster(count: int) -> None:
     assert all(machine.record.pledge == "" for machine in cluster.machines)
 
 
-def test_nobody_bootstraps_before_all_have_answered() -> None:
+def test_bootstrap_waits_until_all_expected_nodes_respond() -> None:
     cluster = Cluster(3)
     for machine in cluster.machines[:2]:
         machine.start()
@@ -83,8 +83,8 @@ def test_nobody_bootstraps_before_all_have_answered() -> None:
     check_one_cluster(cluster)
 
 
-def test_nobody_bootstraps_who_can_reach_data() -> None:
-    """RC-50: a wiped node asks to join, whatever it was told to expect."""
+def test_empty_node_joins_a_reachable_cluster_instead_of_bootstrapping() -> None:
+    """RC-50: a wiped node joins, regardless of ``bootstrap_expect``."""
     cluster = start()
     cluster.until(lambda: formed(cluster))
     first = cluster.machines[0]
@@ -97,7 +97,7 @@ def test_nobody_bootstraps_who_can_reach_data() -> None:
     assert not first.events("cluster_founded")
 
 
-def test_nodes_that_expect_different_numbers_wait_and_say_so() -> None:
+def test_nodes_that_expect_different_sizes_wait_and_report_why() -> None:
     cluster = Cluster(3)
     cluster.machines[1].settings = Cluster(2).settings
     for machine in cluster.machines:
@@ -107,7 +107,7 @@ def test_nodes_that_expect_different_numbers_wait_and_say_so() -> None:
     assert "expects 2 nodes, not 3" in cluster.machines[0].replica.status().reason
 
 
-def test_two_nodes_of_one_name_wait_and_say_so() -> None:
+def test_nodes_with_the_same_name_wait_and_report_why() -> None:
     cluster = Cluster(3)
     cluster.machines[2].record = cluster.machines[2].record._replace(name="n1")
     for machine in cluster.machines:
@@ -117,7 +117,7 @@ def test_two_nodes_of_one_name_wait_and_say_so() -> None:
     assert "two nodes are named n1" in cluster.machines[0].replica.status().reason
 
 
-def test_a_node_that_is_not_told_to_bootstrap_never_does() -> None:
+def test_node_without_bootstrap_expect_never_bootstraps() -> None:
     cluster = Cluster(0)
     alone = cluster.add("n0")
     alone.start()
@@ -126,7 +126,7 @@ def test_a_node_that_is_not_told_to_bootstrap_never_does() -> None:
     assert "not configured to bootstrap" in alone.replica.status().reason
 
 
-def test_discovery_that_fails_or_knows_nobody_is_asked_again() -> None:
+def test_failed_or_empty_discovery_is_retried() -> None:
     """RC-56."""
     cluster = Cluster(3)
     cluster.machines[0].seeds = []
@@ -154,8 +154,8 @@ def test_a_failed_write_of_the_identity_stops_the_node() -> None:
 # -- crashes ------------------------------------------------------------------------------------------
 
 
-def run_with_deaths(cluster: Cluster, *, wipe: bool = False) -> bool:
-    """Until there is a cluster; whoever dies on the way is started again. Whether anybody did."""
+def run_with_crashes(cluster: Cluster, *, wipe: bool = False) -> bool:
+    """Run until a cluster forms, restarting any node that crashes. Return whether one did."""
     died = False
     for _ in range(3):
         try:
@@ -173,13 +173,13 @@ def run_with_deaths(cluster: Cluster, *, wipe: bool = False) -> bool:
 
 
 @pytest.mark.parametrize("victim", [0, 1, 2])
-def test_any_node_may_die_at_any_write_of_the_bootstrap(victim: int) -> None:
+def test_bootstrap_survives_a_crash_of_any_node_at_any_write(victim: int) -> None:
     at, died = 0, True
     while died:
         at += 1
         cluster = start()
         cluster.machines[victim].dies_in = at
-        died = run_with_deaths(cluster)
+        died = run_with_crashes(cluster)
         if died:
             check_one_cluster(cluster)
         assert at < 40
@@ -188,30 +188,30 @@ def test_any_node_may_die_at_any_write_of_the_bootstrap(victim: int) -> None:
 
 @pytest.mark.parametrize("victim", [0, 1, 2])
 def test_any_node_may_lose_its_volume_while_pledges_are_collected(victim: int) -> None:
-    """Whoever was bound to it must become free again; nothing had been founded."""
+    """No cluster was created yet, so pledges to the lost node must be released."""
     for at in (1, 2):
         cluster = start()
         cluster.machines[victim].dies_in = at
-        assert run_with_deaths(cluster, wipe=True)
+        assert run_with_crashes(cluster, wipe=True)
         check_one_cluster(cluster)
 
 
 @pytest.mark.parametrize("victim", [1, 2])
 def test_a_member_may_lose_its_volume_at_any_write(victim: int) -> None:
-    """RC-49: it comes back as a new incarnation, in the old one's place."""
+    """RC-49: it rejoins with a new node id and replaces its old self."""
     at, died = 0, True
     while died:
         at += 1
         cluster = start()
         cluster.machines[victim].dies_in = at
-        died = run_with_deaths(cluster, wipe=True)
+        died = run_with_crashes(cluster, wipe=True)
         if died:
             check_one_cluster(cluster)
         assert at < 40
 
 
 @pytest.mark.slow
-def test_all_may_die_at_once_at_any_time() -> None:
+def test_bootstrap_survives_a_crash_of_all_nodes_at_any_time() -> None:
     for pause in range(1, 40, 2):
         cluster = start()
         cluster.run(pause * 0.002)
@@ -223,11 +223,11 @@ def test_all_may_die_at_once_at_any_time() -> None:
         check_one_cluster(cluster)
 
 
-# -- who sees whom ------------------------------------------------------------------------------------
+# -- partial views ------------------------------------------------------------------------------------
 
 
-def test_two_halves_that_each_see_enough_found_one_cluster() -> None:
-    """RC-55: a node is bound to one of them at a time."""
+def test_overlapping_groups_of_nodes_bootstrap_only_one_cluster() -> None:
+    """RC-55: a node is pledged to only one group at a time."""
     for seed in range(10):
         cluster = Cluster(3)
         extra = cluster.add("n3")
@@ -247,7 +247,7 @@ def test_two_halves_that_each_see_enough_found_one_cluster() -> None:
 
 
 def idle(count: int = 3) -> Cluster:
-    """Nodes that know nobody and do nothing by themselves."""
+    """Return nodes that discover no peers and therefore stay idle."""
     cluster = Cluster(count)
     for machine in cluster.machines:
         machine.seeds = []
@@ -255,47 +255,47 @@ def idle(count: int = 3) -> Cluster:
     return cluster
 
 
-def test_a_pledge_is_answered_once_it_is_durable() -> None:
+def test_pledge_is_confirmed_only_once_it_is_durable() -> None:
     cluster = idle()
     n0, n1, _ = cluster.machines
     n1.identity.queue.hold = True
-    said = take(n1, hello(n0), pledge_of(cluster, 0))
+    responses = request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.run(0.1)
-    assert said == []
+    assert responses == []
     n1.identity.queue.release()
-    assert said == [True]
+    assert responses == [True]
     assert n1.record.pledge
 
 
-def test_a_second_bootstrapper_is_refused_also_while_the_first_pledge_is_being_written() -> None:
-    """Two yeses from one node could found two clusters."""
+def test_second_bootstrapper_is_rejected_even_while_the_first_pledge_is_being_written() -> None:
+    """Two pledges from one node could create two clusters."""
     cluster = idle()
     n0, n1, n2 = cluster.machines
     n1.identity.queue.hold = True
-    first = take(n1, hello(n0), pledge_of(cluster, 0))
-    second = take(n1, hello(n2), pledge_of(cluster, 2, "c2"))
+    first = request_pledge(n1, hello(n0), pledge_of(cluster, 0))
+    second = request_pledge(n1, hello(n2), pledge_of(cluster, 2, "c2"))
     n1.identity.queue.hold = False
     n1.identity.queue.release()
-    third = take(n1, hello(n2), pledge_of(cluster, 2, "c2"))
+    third = request_pledge(n1, hello(n2), pledge_of(cluster, 2, "c2"))
     assert (first, second, third) == ([True], [False], [False])
     assert Pledge.decode(n1.record.pledge).cluster_id == "c1"
 
 
-def test_the_same_bootstrapper_may_begin_again() -> None:
+def test_same_bootstrapper_can_retry() -> None:
     cluster = idle()
     n0, n1, _ = cluster.machines
     for name in ("c1", "c2"):
-        said = take(n1, hello(n0), pledge_of(cluster, 0, name))
+        responses = request_pledge(n1, hello(n0), pledge_of(cluster, 0, name))
         cluster.run(0.1)
-        assert said == [True]
+        assert responses == [True]
     assert Pledge.decode(n1.record.pledge).cluster_id == "c2"
 
 
-def test_every_try_of_one_bootstrapper_has_the_same_id() -> None:
-    """Else a late request of an earlier try would bind a node to what will never be."""
+def test_every_bootstrap_attempt_uses_the_same_cluster_id() -> None:
+    """Otherwise a delayed request could bind a node to a cluster that will never exist."""
     seen: set[str] = set()
     cluster = start()
-    cluster.machines[2].identity.queue.hold = True  # it never says yes
+    cluster.machines[2].identity.queue.hold = True  # it never confirms its pledge
     for _ in range(3):
         cluster.until(lambda: cluster.machines[0].record.pledge)
         seen.add(Pledge.decode(cluster.machines[0].record.pledge).cluster_id)
@@ -303,8 +303,8 @@ def test_every_try_of_one_bootstrapper_has_the_same_id() -> None:
     assert len(seen) == 1
 
 
-def test_an_old_answer_does_not_free_a_node_from_a_pledge_given_since() -> None:
-    """It asked who the bootstrapper is, then gave its pledge anew, then the answer came."""
+def test_stale_response_does_not_release_a_newer_pledge() -> None:
+    """The node sends ``who``, then pledges again, and only then receives the response."""
     cluster = Cluster(3)
     n0, n1, n2 = cluster.machines
     n0.seeds = n2.seeds = []
@@ -325,10 +325,10 @@ def test_an_old_answer_does_not_free_a_node_from_a_pledge_given_since() -> None:
         )
 
     n1.transport.request_address = slow  # type: ignore[method-assign]
-    first = take(n1, hello(n0), pledge)
+    first = request_pledge(n1, hello(n0), pledge)
     cluster.run(0.1)
-    assert held, "the answers of one round, on their way"
-    again = take(n1, hello(n0), pledge)
+    assert held, "the responses of one round must be in flight"
+    again = request_pledge(n1, hello(n0), pledge)
     cluster.run(0.1)
     assert (first, again) == ([True], [True])
     for done, value, error in held:
@@ -340,16 +340,16 @@ def test_an_old_answer_does_not_free_a_node_from_a_pledge_given_since() -> None:
 def test_a_pledge_is_released_when_its_bootstrapper_holds_no_such_cluster() -> None:
     cluster = idle()
     n0, n1, _ = cluster.machines
-    take(n1, hello(n0), pledge_of(cluster, 0))
+    request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.run(0.1)
     cluster.until(lambda: not n1.record.pledge)
 
 
 def test_a_pledge_is_kept_as_long_as_its_bootstrapper_is_silent() -> None:
-    """It may have founded the cluster, and be down."""
+    """The bootstrapper may have created the cluster and then gone down."""
     cluster = idle()
     n0, n1, n2 = cluster.machines
-    take(n1, hello(n0), pledge_of(cluster, 0))
+    request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.run(0.01)
     n0.kill()
     n1.seeds = n2.seeds = None
@@ -363,8 +363,8 @@ def test_a_pledge_is_kept_as_long_as_its_bootstrapper_is_silent() -> None:
     ["no_json", "wrong_shape", "deep", "not_bootstrapper", "without_me", "too_few", "twice", "no_id",
      "stranger", "expects", "number"],
 )  # fmt: skip
-def test_a_pledge_that_is_not_right_is_refused(change: str) -> None:
-    """What a peer sends is never trusted."""
+def test_invalid_pledge_request_is_rejected(change: str) -> None:
+    """Requests from peers are always validated."""
     cluster = idle()
     n0, n1, n2 = cluster.machines
     good = pledge_of(cluster, 0)
@@ -388,36 +388,38 @@ def test_a_pledge_that_is_not_right_is_refused(change: str) -> None:
         sender = hello(n0, node_id=NodeId("x"))
     if change == "expects":
         sender = hello(n0, expect=5)
-    said: list[bool] = []
+    responses: list[bool] = []
     text = payload.encode() if isinstance(payload, Pledge) else payload
-    n1.replica.formation.serve_pledge(sender, text, lambda given, _error: said.append(given))
+    n1.replica.formation.serve_pledge(sender, text, lambda given, _error: responses.append(given))
     cluster.run(0.1)
-    assert said == [False]
+    assert responses == [False]
     assert n1.record.pledge == ""
 
 
-def test_a_node_that_belongs_somewhere_gives_no_pledge() -> None:
+def test_cluster_member_gives_no_pledge() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    said = take(cluster.machines[1], hello(cluster.machines[0]), pledge_of(cluster, 0))
-    assert said == [False]
+    responses = request_pledge(
+        cluster.machines[1], hello(cluster.machines[0]), pledge_of(cluster, 0)
+    )
+    assert responses == [False]
     assert cluster.machines[1].record.cluster_id == CLUSTER
 
 
-def test_a_node_that_is_asking_to_join_gives_no_pledge() -> None:
+def test_node_with_a_pending_join_request_gives_no_pledge() -> None:
     cluster = idle()
     n0, n1, n2 = cluster.machines
     n1.replica.formation._join(Hello(PROTOCOL, "other", NodeId("z"), "z", 1, n2.address, "", 0))
-    assert take(n1, hello(n0), pledge_of(cluster, 0)) == [False]
+    assert request_pledge(n1, hello(n0), pledge_of(cluster, 0)) == [False]
 
 
 # -- joining ------------------------------------------------------------------------------------------
 
 
-def test_a_node_is_greeted_by_the_cluster_of_its_pledge_and_belongs() -> None:
+def test_pledged_node_adopts_its_cluster_from_a_hello() -> None:
     cluster = idle()
     n0, n1, _ = cluster.machines
-    take(n1, hello(n0), pledge_of(cluster, 0))
+    request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.run(0.01)
     n1.replica.formation.on_hello(hello(n0, cluster_id="another"))
     cluster.run(0.01)
@@ -429,10 +431,10 @@ def test_a_node_is_greeted_by_the_cluster_of_its_pledge_and_belongs() -> None:
     assert n1.record.pledge == ""
 
 
-def test_nobody_can_talk_a_bootstrapper_into_its_own_cluster_before_it_is_founded() -> None:
+def test_bootstrapper_does_not_adopt_its_cluster_before_creating_it() -> None:
     cluster = start()
     n0, n1, n2 = cluster.machines
-    n2.identity.queue.hold = True  # not everybody has said yes
+    n2.identity.queue.hold = True  # one pledge is still missing
     cluster.until(lambda: n0.record.pledge)
     mine = Pledge.decode(n0.record.pledge)
     n0.replica.formation.on_hello(hello(n1, cluster_id=mine.cluster_id))
@@ -444,8 +446,8 @@ def test_nobody_can_talk_a_bootstrapper_into_its_own_cluster_before_it_is_founde
     check_one_cluster(cluster)
 
 
-def test_a_voter_that_never_heard_of_its_cluster_is_let_in_without_a_leader() -> None:
-    """Its vote may be the one that the others need; nobody leads, so nobody could admit it."""
+def test_voter_that_missed_the_bootstrap_can_join_without_a_leader() -> None:
+    """The others may need its vote to elect a leader, so no leader could admit it."""
     cluster = Cluster(3)
     members = tuple(machine.member() for machine in cluster.machines)
     for machine in cluster.machines[:2]:
@@ -459,7 +461,7 @@ def test_a_voter_that_never_heard_of_its_cluster_is_let_in_without_a_leader() ->
     cluster.until(lambda: formed(cluster))
 
 
-def test_a_node_that_is_not_let_in_yet_asks_again() -> None:
+def test_rejected_join_is_retried() -> None:
     cluster = Cluster(3).found()
     new = cluster.add("n3")
     new.start()
@@ -472,7 +474,7 @@ def test_a_node_that_is_not_let_in_yet_asks_again() -> None:
     cluster.until(lambda: new.record.cluster_id)
 
 
-def test_nobody_joins_in_somebody_elses_name() -> None:
+def test_join_request_with_another_nodes_identity_is_rejected() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     errors: list[KvnodeError | None] = []
@@ -502,8 +504,8 @@ def test_names_are_sorted_by_ordinal() -> None:
     assert sorted(ordered) == sorted(names)
 
 
-def test_an_empty_node_that_was_removed_before_it_heard_that_it_was_let_in_begins_anew() -> None:
-    """Its incarnation can never come back, and it has nothing to lose (RC-47). Found by the simulator."""
+def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_over() -> None:
+    """Its node id can never rejoin, and it has no data to lose (RC-47)."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     new = cluster.add("n3")
@@ -525,7 +527,7 @@ def test_an_empty_node_that_was_removed_before_it_heard_that_it_was_let_in_begin
     cluster.until(lambda: "n3-2" in leader.replica.raft.membership.voters, 30.0)
 
 
-def promised_to(cluster_id: str) -> tuple[Cluster, Machine]:
+def pledged_to(cluster_id: str) -> tuple[Cluster, Machine]:
     cluster = Cluster(3)
     machine = cluster.machines[1]
     members = tuple(m.member() for m in cluster.machines)
@@ -535,18 +537,18 @@ def promised_to(cluster_id: str) -> tuple[Cluster, Machine]:
     return cluster, machine
 
 
-def test_a_promised_node_is_not_talked_out_of_its_promise() -> None:
-    """Not even by a cluster that once removed it."""
-    cluster, machine = promised_to("c")
+def test_pledged_node_ignores_a_removal_by_another_cluster() -> None:
+    """The pledge holds even if that cluster once removed the node."""
+    cluster, machine = pledged_to("c")
     machine.replica.removal.removed("another")
     cluster.run(1.0)
     assert machine.fatal is None
     assert not machine.identity.aside
 
 
-def test_a_promised_node_that_its_cluster_removed_before_it_heard_of_it_begins_anew() -> None:
-    """It was there when the cluster was founded, and would wait for ever. Found by the simulator."""
-    cluster, machine = promised_to("c")
+def test_pledged_node_starts_over_if_its_own_cluster_removed_it() -> None:
+    """It was an initial member but never heard from the cluster, and would otherwise wait forever."""
+    cluster, machine = pledged_to("c")
     machine.replica.removal.removed("c")
     cluster.until(lambda: machine.fatal is not None)
     assert isinstance(machine.fatal, Removed)

@@ -1,4 +1,4 @@
-"""Operators hand leadership over."""
+"""Leadership transfer at an operator's request."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def transfer(machine: Machine, name: str | None) -> Answers:
     return answers
 
 
-def test_leadership_goes_to_whom_the_operator_names_from_anywhere() -> None:
+def test_any_node_can_request_a_transfer_to_a_named_voter() -> None:
     cluster, machines = start()
     answers = transfer(machines[1], "n2")
     cluster.until(lambda: answers.calls)
@@ -37,7 +37,7 @@ def test_leadership_goes_to_the_most_advanced_voter_by_default() -> None:
     assert answers.value == "n2"
 
 
-def test_a_transfer_to_nobody_is_refused() -> None:
+def test_transfer_to_an_invalid_target_is_rejected() -> None:
     cluster, machines = start()
     for name in ("n0", "somebody"):
         answers = transfer(machines[0], name)
@@ -45,7 +45,7 @@ def test_a_transfer_to_nobody_is_refused() -> None:
         assert isinstance(answers.error, MembershipRefused)
 
 
-def test_a_transfer_that_nobody_takes_up_ends_and_writes_go_on() -> None:
+def test_failed_transfer_times_out_and_writes_resume() -> None:
     """RC-19."""
     cluster, machines = start()
     machines[1].clock.pause()
@@ -57,7 +57,7 @@ def test_a_transfer_that_nobody_takes_up_ends_and_writes_go_on() -> None:
     assert write.error is None
 
 
-def test_without_a_leader_an_operator_is_told_at_once() -> None:
+def test_operator_request_fails_immediately_without_a_leader() -> None:
     cluster, machines = start()
     cluster.isolate(machines[0])
     cluster.until(lambda: machines[0].replica.raft.leader_id is None)
@@ -68,7 +68,7 @@ def test_without_a_leader_an_operator_is_told_at_once() -> None:
         assert isinstance(answers.error, NoLeader)
 
 
-def test_only_a_leader_hands_over() -> None:
+def test_transfer_here_fails_on_a_follower() -> None:
     cluster, machines = start()
     answers = Answers()
     machines[1].replica.leadership.transfer_here(None, answers)

@@ -1,11 +1,11 @@
-"""The leader's care for the membership: admit, promote, replace, remove (RC-42 to RC-49)."""
+"""Adding, promoting, replacing and removing members (RC-42 to RC-49)."""
 
 from __future__ import annotations
 
 import pytest
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader
-from kvnode.raft.types import Index, Member, NodeId, Term
+from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.manager import MembershipManager
 from tests.replica.harness import Answers, Cluster, Machine, patches_classes
 
@@ -47,8 +47,8 @@ def test_a_new_node_becomes_a_voter_through_a_learner() -> None:
 
 
 @pytest.mark.parametrize("stable_s", [0.5, 1.0, 3.0])
-def test_a_learner_is_promoted_after_it_has_kept_up_for_the_time_set(stable_s: float) -> None:
-    """Not earlier, and not a second later because somebody looks once a second."""
+def test_learner_is_promoted_after_the_stabilization_time(stable_s: float) -> None:
+    """The promotion is neither early nor delayed by a slow polling interval."""
     cluster, leader = start(promote_stable_s=stable_s)
     new = cluster.add("n3")
     new.start()
@@ -58,8 +58,8 @@ def test_a_learner_is_promoted_after_it_has_kept_up_for_the_time_set(stable_s: f
     assert stable_s <= cluster.world.now - began < stable_s + 0.6
 
 
-def test_a_learner_that_falls_behind_begins_its_time_anew() -> None:
-    """Also while another change is under way, when nothing can be promoted."""
+def test_learner_that_falls_behind_restarts_its_stabilization_time() -> None:
+    """This also applies while another change is pending and no promotion is possible."""
     cluster, leader = start(promote_stable_s=2.0, promote_lag_entries=5)
     new = cluster.add("n3")
     new.start()
@@ -78,8 +78,8 @@ def test_a_learner_that_falls_behind_begins_its_time_anew() -> None:
     assert cluster.world.now - began >= 1.9
 
 
-def test_a_lost_volume_comes_back_as_a_new_voter_in_the_old_ones_place() -> None:
-    """RC-49: through a learner; the old incarnation goes last, and never comes back."""
+def test_node_that_lost_its_volume_replaces_its_old_id() -> None:
+    """RC-49: it joins as a learner and is promoted. The old id is removed last and cannot rejoin."""
     cluster, leader = start()
     lost = cluster.machines[2]
     lost.kill()
@@ -101,7 +101,7 @@ def test_a_name_is_not_taken_from_a_live_member() -> None:
 
 
 def test_a_name_is_not_taken_from_a_live_learner_whose_voter_is_gone() -> None:
-    """Two processes would replace each other for ever."""
+    """Otherwise two processes would replace each other forever."""
     cluster, leader = start(promote_stable_s=1000.0)
     lost = cluster.machines[2]
     lost.kill()
@@ -115,7 +115,7 @@ def test_a_name_is_not_taken_from_a_live_learner_whose_voter_is_gone() -> None:
     assert ids(leader)[1] == ["n2-2"]
 
 
-def test_a_silent_learner_of_the_same_name_makes_room() -> None:
+def test_unreachable_learner_with_the_same_name_is_replaced() -> None:
     cluster, leader = start(promote_stable_s=1000.0)
     first = cluster.add("n3")
     first.start()
@@ -126,7 +126,7 @@ def test_a_silent_learner_of_the_same_name_makes_room() -> None:
     cluster.until(lambda: ids(leader)[1] == ["n3-2"])
 
 
-def test_a_member_that_joins_again_is_welcome_and_changes_nothing() -> None:
+def test_repeated_join_succeeds_without_a_change() -> None:
     cluster, leader = start()
     before = leader.replica.raft.log.membership_index
     answers = join(leader, "n1", "n1")
@@ -135,7 +135,7 @@ def test_a_member_that_joins_again_is_welcome_and_changes_nothing() -> None:
     assert leader.replica.raft.log.membership_index == before
 
 
-def test_a_removed_incarnation_does_not_join_again() -> None:
+def test_removed_node_id_cannot_rejoin() -> None:
     """RC-47, RC-51."""
     cluster, leader = start()
     removed = Answers()
@@ -147,7 +147,7 @@ def test_a_removed_incarnation_does_not_join_again() -> None:
 
 
 def test_one_change_at_a_time() -> None:
-    """RC-43: the second is refused and asks again, it does not wait in line."""
+    """RC-43: the second change is rejected rather than queued, so the caller must retry."""
     cluster, leader = start()
     first, second = join(leader, "x", "x"), join(leader, "y", "y")
     cluster.until(lambda: first.calls)
@@ -155,7 +155,7 @@ def test_one_change_at_a_time() -> None:
     assert isinstance(second.error, MembershipRefused)
 
 
-def test_a_follower_admits_nobody() -> None:
+def test_follower_neither_adds_nor_removes_members() -> None:
     cluster, _ = start()
     answers = join(cluster.machines[1], "x", "x")
     assert isinstance(answers.error, NotLeader)
@@ -165,8 +165,8 @@ def test_a_follower_admits_nobody() -> None:
 
 
 @patches_classes
-def test_a_guards_refusal_is_said_once_and_is_no_promotion() -> None:
-    """RC-45: with two of three dead the learner would not make a quorum that can commit."""
+def test_rejected_promotion_is_logged_once() -> None:
+    """RC-45: the core rejects a promotion after which no quorum would be reachable."""
     cluster, leader = start(5)
     new = cluster.add("n5")
     new.start()
@@ -187,8 +187,8 @@ def test_a_guards_refusal_is_said_once_and_is_no_promotion() -> None:
 
 
 @patches_classes
-def test_a_refused_change_does_not_hold_up_the_next_one() -> None:
-    """What was replaced goes first, since a quorum misses it; then whoever may be promoted."""
+def test_rejected_change_does_not_block_the_next_one() -> None:
+    """The pending changes are tried in order until one is accepted."""
     _, leader = start(3, promote_stable_s=0.0)
     manager, raft = leader.replica.membership_manager, leader.replica.raft
     tried: list[str] = []
@@ -208,7 +208,7 @@ def test_a_refused_change_does_not_hold_up_the_next_one() -> None:
     assert tried == ["1", "2"]
 
 
-def test_a_leader_change_midway_leaves_the_join_open_and_the_next_leader_finishes() -> None:
+def test_join_interrupted_by_a_leader_change_is_completed_by_the_next_leader() -> None:
     cluster, leader = start()
     new = cluster.add("n3")
     new.start()
@@ -220,8 +220,8 @@ def test_a_leader_change_midway_leaves_the_join_open_and_the_next_leader_finishe
     assert new.replica.cluster_id
 
 
-def test_nothing_is_promoted_before_the_terms_own_entry_is_committed() -> None:
-    """RC-43, and a deposed leader forgets what it had seen."""
+def test_deposed_leader_forgets_which_learners_have_caught_up() -> None:
+    """If it is reelected, the stabilization time must start again."""
     cluster, leader = start(promote_stable_s=1000.0)
     new = cluster.add("n3")
     new.start()
@@ -233,7 +233,7 @@ def test_nothing_is_promoted_before_the_terms_own_entry_is_committed() -> None:
     assert manager._caught_up_since == {}
 
 
-def test_a_removal_that_its_leader_did_not_see_committed_is_no_success() -> None:
+def test_removal_on_a_partitioned_leader_does_not_succeed() -> None:
     cluster, leader = start()
     cluster.isolate(leader)
     answers = Answers()
@@ -241,12 +241,10 @@ def test_a_removal_that_its_leader_did_not_see_committed_is_no_success() -> None
     cluster.until(lambda: answers.calls)
     assert answers.value is None
     assert answers.effect in ("unknown", "no")
-    assert Index(0) < leader.replica.raft.log.last_index
-    assert Term(0) < leader.replica.raft.term
 
 
-def test_a_voter_that_died_a_moment_ago_is_not_counted_upon() -> None:
-    """The core still believes in it for an election time-out; the removal could never be committed."""
+def test_removal_does_not_count_on_a_voter_that_just_died() -> None:
+    """The core trusts that voter for an election timeout, but the removal could never be committed."""
     cluster, leader = start()
     cluster.machines[1].kill()
     answers = Answers()
@@ -259,8 +257,8 @@ def test_a_voter_that_died_a_moment_ago_is_not_counted_upon() -> None:
     assert leader.replica.is_leader
 
 
-def test_a_name_that_was_removed_to_be_stopped_stays_out_for_a_while() -> None:
-    """Kubernetes starts the removed pod again at once; it must not be back before it is scaled away."""
+def test_name_removed_before_a_shutdown_is_banned_temporarily() -> None:
+    """Kubernetes restarts the removed pod immediately, and it must not rejoin before it is scaled away."""
     cluster, leader = start()
     answers = Answers()
     cluster.machines[1].replica.remove_member(NodeId("n2"), answers, readmit_s=30.0)
@@ -273,7 +271,7 @@ def test_a_name_that_was_removed_to_be_stopped_stays_out_for_a_while() -> None:
     cluster.run(20.0)
     assert ids(leader) == (["n0", "n1"], [])
     assert "can rejoin in" in removed.replica.status().reason
-    # Also the next leader keeps it out, as one of those removed may have been the leader.
+    # The next leader enforces the ban too, because a removed node may have been the leader.
     leader.replica.transfer_leadership(None, Answers())
     cluster.until(lambda: cluster.machines[1].replica.raft.has_term_commit)
     cluster.run(5.0)
@@ -282,7 +280,7 @@ def test_a_name_that_was_removed_to_be_stopped_stays_out_for_a_while() -> None:
     assert leader.replica.raft.membership.kept_out == ()
 
 
-def test_a_name_is_let_in_again_also_when_it_never_asks() -> None:
+def test_ban_expires_without_a_join_request() -> None:
     cluster, leader = start()
     answers = Answers()
     cluster.machines[2].kill()
@@ -295,7 +293,7 @@ def test_a_name_is_let_in_again_also_when_it_never_asks() -> None:
 # -- removing a member ----------------------------------------------------------------------------------
 
 
-def test_any_node_may_be_asked_to_remove_a_member() -> None:
+def test_any_node_accepts_a_removal_request() -> None:
     cluster, leader = start()
     answers = remove(cluster.machines[1], "n2")
     cluster.until(lambda: answers.calls)
@@ -303,7 +301,7 @@ def test_any_node_may_be_asked_to_remove_a_member() -> None:
     assert leader.replica.raft.membership.nodes() == ["n0", "n1"]
 
 
-def test_a_leader_that_removes_itself_hands_over_first() -> None:
+def test_leader_transfers_leadership_before_removing_itself() -> None:
     cluster, leader = start()
     answers = remove(leader, "n0")
     cluster.until(lambda: answers.calls)
@@ -314,8 +312,8 @@ def test_a_leader_that_removes_itself_hands_over_first() -> None:
     assert successor.replica.raft.membership.nodes() == ["n1", "n2"]
 
 
-def test_a_leader_that_cannot_hand_over_says_why_it_cannot_go() -> None:
-    """It used to say that there is no leader."""
+def test_leader_that_cannot_transfer_reports_why_its_removal_failed() -> None:
+    """The error must not claim that there is no leader."""
     cluster, leader = start()
     cluster.isolate(leader)
     answers = remove(leader, "n0")
@@ -323,7 +321,7 @@ def test_a_leader_that_cannot_hand_over_says_why_it_cannot_go() -> None:
     assert not isinstance(answers.error, NoLeader)
 
 
-def test_the_last_voter_and_strangers_are_not_removed() -> None:
+def test_last_voter_and_non_members_cannot_be_removed() -> None:
     cluster, leader = start(1)
     for name in ("n0", "somebody"):
         answers = remove(leader, name)

@@ -1,4 +1,4 @@
-"""Whom to stay connected with, and where to look for those who cannot be reached (RC-53, RC-56)."""
+"""Which peers a node stays connected to, and how it finds unreachable ones (RC-53, RC-56)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.ports import LogBase
 from kvnode.raft.types import ZERO, Membership, NodeId
-from kvnode.replica.membership.peers import _take
+from kvnode.replica.membership.peers import _learn_addresses
 from tests.replica.harness import CLUSTER, Answers, Cluster, Machine
 
 
@@ -14,8 +14,8 @@ def peers(machine: Machine) -> list[str]:
     return sorted(machine.transport._peers)
 
 
-def asked(machine: Machine) -> list[int]:
-    """How often discovery is asked from now on."""
+def count_discoveries(machine: Machine) -> list[int]:
+    """Count discovery queries from now on, in the first element of the returned list."""
     count = [0]
     discover = machine.replica.peers._discover
 
@@ -38,11 +38,11 @@ def test_members_stay_connected_and_a_removed_one_does_not() -> None:
     assert peers(leader) == ["n1"]
 
 
-def test_discovery_rests_while_everybody_is_connected() -> None:
+def test_discovery_is_idle_while_all_peers_are_connected() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(3.0)
-    count = asked(leader)
+    count = count_discoveries(leader)
     cluster.run(20.0)
     assert count == [0]
     cluster.machines[2].kill()
@@ -61,17 +61,17 @@ def test_a_member_at_a_new_address_is_found_by_discovery() -> None:
     cluster.until(lambda: leader.transport.connected().get(NodeId("n2")))
 
 
-def test_a_node_without_discovery_asks_nobody() -> None:
+def test_node_without_discovery_never_queries_it() -> None:
     cluster = Cluster(3, retry_join=()).found()
     leader = cluster.led_by(0)
-    count = asked(leader)
+    count = count_discoveries(leader)
     cluster.machines[2].kill()
     cluster.run(10.0)
     assert count == [0]
 
 
-def test_a_learner_answers_before_it_knows_its_membership() -> None:
-    """It has no log yet, and its answers must find the way back."""
+def test_learner_responds_before_it_knows_the_membership() -> None:
+    """It has no log yet, but its responses must reach the leader."""
     cluster = Cluster(3).found()
     cluster.led_by(0)
     new = cluster.add("n3")
@@ -81,7 +81,7 @@ def test_a_learner_answers_before_it_knows_its_membership() -> None:
     cluster.until(lambda: "n0" in peers(new))
 
 
-def test_who_is_pledged_stays_connected_with_the_others() -> None:
+def test_pledged_node_stays_connected_to_the_other_initial_members() -> None:
     cluster = Cluster(3)
     cluster.machines[2].dies_in = 10**9
     for machine in cluster.machines:
@@ -98,10 +98,10 @@ def moved(machine: Machine, address: str) -> None:
 
 
 @pytest.mark.parametrize("retry_join", [("n0",), ()])
-def test_two_that_moved_out_of_each_others_sight_find_each_other_through_a_third(
+def test_two_nodes_that_moved_find_each_other_through_a_third(
     retry_join: tuple[str, ...],
 ) -> None:
-    """Discovery knows old addresses only; the third node was greeted from both new ones."""
+    """Discovery has only the old addresses, but the third node has received both new ones."""
     cluster = Cluster(3, retry_join=retry_join).found()
     cluster.led_by(2)
     for machine in cluster.machines:
@@ -119,17 +119,17 @@ def test_two_that_moved_out_of_each_others_sight_find_each_other_through_a_third
 @pytest.mark.parametrize(
     "answer", [None, 3, [3], [["n1"]], [["n1", "1", "x:1"]], [["n9", 9, "x:1"]], [["n1", 9, ""]]]
 )
-def test_a_nonsensical_answer_about_addresses_changes_nothing(answer: object) -> None:
+def test_malformed_where_response_changes_nothing(answer: object) -> None:
     cluster = Cluster(3).found()
     machine = cluster.led_by(0)
     book = machine.replica.book
     before = book.candidates(NodeId("n1"), machine.replica.raft.membership, "")
-    assert not _take(book, [NodeId("n1")], answer)
+    assert not _learn_addresses(book, [NodeId("n1")], answer)
     assert book.candidates(NodeId("n1"), machine.replica.raft.membership, "") == before
 
 
-def test_a_node_answers_a_leader_whose_removal_was_taken_back() -> None:
-    """The removal was never committed; it goes with the log (RC-42), and the leader is a peer again."""
+def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
+    """The uncommitted removal is truncated with the log (RC-42), so the leader is a peer again."""
     cluster = Cluster(3).found()
     lonely = cluster.led_by(0)
     cluster.isolate(lonely)
@@ -149,11 +149,11 @@ def test_a_node_answers_a_leader_whose_removal_was_taken_back() -> None:
     assert peers(lonely) == ["n1", "n2"]
 
 
-def test_a_learner_that_was_removed_before_it_heard_of_anybody_learns_that() -> None:
-    """Its log is empty, so it knows no member to dial, and nobody dials it any more.
+def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
+    """Its log is empty, so it knows no member to dial, and no member dials it any more.
 
-    Found by the simulator: a pod that was added and at once scaled away came back to its volume, and waited
-    for ever.
+    This happens to a pod that is added, scaled away immediately, and later restarted on the same
+    volume.
     """
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
@@ -170,8 +170,8 @@ def test_a_learner_that_was_removed_before_it_heard_of_anybody_learns_that() -> 
     cluster.until(lambda: new.identity.aside, 20.0)
 
 
-def test_a_learner_that_was_forgotten_is_let_in_again() -> None:
-    """The leader that let it in was replaced, and its log with it (thesis §4.1)."""
+def test_learner_whose_admission_was_rolled_back_joins_again() -> None:
+    """The leader that admitted it was replaced, and the entry was overwritten (thesis §4.1)."""
     cluster = Cluster(3).found()
     cluster.led_by(0)
     new = cluster.add("n3")

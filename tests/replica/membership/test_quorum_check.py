@@ -1,4 +1,4 @@
-"""A node that is told to stop stays while the others are no majority without it, and never for nothing."""
+"""A stopping node waits while the others have no quorum without it, but only if waiting can help."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ def nodes(letters: str) -> frozenset[NodeId]:
 @pytest.mark.parametrize(
     ("voters", "healthy", "stopping", "staying", "waits_for"),
     [
-        ("b", "b", "b", "", ""),  # alone
-        ("ab", "ab", "b", "a", ""),  # of two, each is always needed
+        ("b", "b", "b", "", ""),  # a single node
+        ("ab", "ab", "b", "a", ""),  # with two voters, both are always needed
         ("abc", "abc", "b", "ac", ""),
         ("abc", "bc", "b", "c", "a"),  # a is down
-        ("abc", "bc", "b", "ac", "a"),  # a is there, and has not caught up
-        ("abc", "", "b", "ac", "ac"),  # no leader to ask
-        ("abc", "abc", "abc", "", ""),  # all stop
-        ("abc", "bc", "bc", "", ""),  # all that are left stop
-        ("abc", "abc", "bc", "a", ""),  # b goes before c …
+        ("abc", "bc", "b", "ac", "a"),  # a is connected but has not caught up
+        ("abc", "", "b", "ac", "ac"),  # no leader reports health
+        ("abc", "abc", "abc", "", ""),  # all nodes are stopping
+        ("abc", "bc", "bc", "", ""),  # all remaining nodes are stopping
+        ("abc", "abc", "bc", "a", ""),  # b stops before c …
         ("abc", "abc", "ab", "c", "a"),  # … and after a
         ("abcde", "abcde", "ab", "cde", ""),
         ("abcde", "abcd", "ab", "cd", "ae"),
         ("acd", "acd", "b", "acd", ""),  # a learner
     ],
 )
-def test_whom_a_stopping_node_waits_for(
+def test_missing_voters_lists_the_nodes_to_wait_for(
     voters: str, healthy: str, stopping: str, staying: str, waits_for: str
 ) -> None:
     found = missing_voters(NodeId("b"), *map(nodes, (voters, healthy, stopping, staying)))
@@ -53,8 +53,8 @@ def writes(machine: Machine) -> bool:
 
 
 @pytest.mark.parametrize("leader", [0, 2])
-def test_it_stays_until_the_third_is_back(leader: int) -> None:
-    """It votes and serves, and is not ready; a leader hands over at once, since its pod is in no Service."""
+def test_stopping_node_waits_until_the_third_is_back(leader: int) -> None:
+    """It votes and serves but is not ready. A leader transfers leadership early, as no Service lists it."""
     cluster = led(3, leader)
     staying, dead, going = cluster.machines
     dead.kill()
@@ -75,7 +75,7 @@ def test_it_stays_until_the_third_is_back(leader: int) -> None:
     assert writes(staying)
 
 
-def test_it_does_not_wait_for_ever() -> None:
+def test_wait_for_the_quorum_times_out() -> None:
     cluster = led(3, majority_wait_s=5.0)
     cluster.machines[1].kill()
     cluster.run(1.0)
@@ -88,8 +88,8 @@ def test_it_does_not_wait_for_ever() -> None:
 
 @pytest.mark.parametrize("dead", [0, 1])
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
-def test_all_that_stop_together_do_not_wait_for_each_other(count: int, dead: int) -> None:
-    """``helm uninstall``, 0 replicas, Ctrl-C of ``kvnode dev``; some a second later than others."""
+def test_nodes_that_all_stop_do_not_wait_for_each_other(count: int, dead: int) -> None:
+    """As with ``helm uninstall``, 0 replicas or Ctrl-C in ``kvnode dev``. Some stop a second later."""
     if dead == count:
         return
     cluster = led(count)
@@ -106,8 +106,8 @@ def test_all_that_stop_together_do_not_wait_for_each_other(count: int, dead: int
     assert not [event for machine in left for event in machine.events("majority_not_reached")]
 
 
-def test_two_that_stop_at_once_go_one_after_the_other() -> None:
-    """``kubectl delete pod kv-1 kv-2``: they come back, and the third is served all the time."""
+def test_two_nodes_that_stop_together_exit_one_after_the_other() -> None:
+    """As with ``kubectl delete pod kv-1 kv-2``: both return, and the third keeps serving throughout."""
     cluster = led(3)
     staying, *going = cluster.machines
     ended = stop(*going)
@@ -120,7 +120,7 @@ def test_two_that_stop_at_once_go_one_after_the_other() -> None:
     assert writes(staying)
 
 
-def test_nobody_waits_after_sigint_or_where_it_is_switched_off() -> None:
+def test_node_does_not_wait_after_sigint_or_if_waiting_is_disabled() -> None:
     for patient, wait_s in ((False, 30.0), (True, 0.0)):
         cluster = led(3, majority_wait_s=wait_s)
         cluster.machines[1].kill()

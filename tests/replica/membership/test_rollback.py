@@ -1,4 +1,6 @@
-"""Old copies of volumes are noticed and stopped, and honest restarts are not (RC-52, RC-54)."""
+"""A node on an old copy of its volume is detected and stopped, but a normal restart is not (RC-52,
+RC-54).
+"""
 
 from __future__ import annotations
 
@@ -15,11 +17,11 @@ _KEPT = ("record", "hard_state", "base", "entries", "engines", "snapshots")
 
 
 def image(machine: Machine) -> dict[str, Any]:
-    """What a copy of the volume holds."""
+    """Return a copy of the machine's volume."""
     return {name: copy.deepcopy(getattr(machine, name)) for name in _KEPT}
 
 
-def bring_back(machine: Machine, old: dict[str, Any]) -> None:
+def restore(machine: Machine, old: dict[str, Any]) -> None:
     machine.kill()
     for name, value in copy.deepcopy(old).items():
         setattr(machine, name, value)
@@ -50,11 +52,11 @@ def test_a_volume_from_before_a_restart_is_stopped(cluster: Cluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
-    bring_back(machine, old)
+    restore(machine, old)
     assert_stopped(cluster, machine)
 
 
-def test_also_after_everybody_else_has_restarted(cluster: Cluster) -> None:
+def test_old_volume_is_detected_after_all_other_nodes_restarted(cluster: Cluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
@@ -63,34 +65,34 @@ def test_also_after_everybody_else_has_restarted(cluster: Cluster) -> None:
     machine.kill()
     for other in cluster.machines[:2]:
         other.start()
-    bring_back(machine, old)
+    restore(machine, old)
     assert_stopped(cluster, machine)
 
 
-def test_starting_it_often_does_not_wash_it_clean(cluster: Cluster) -> None:
-    """Its boot number then exceeds the one that is known; the run of that one it still lacks."""
+def test_old_volume_is_detected_however_often_it_is_restarted(cluster: Cluster) -> None:
+    """Its boot number then exceeds the known one, but it still lacks the known run."""
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
     old["record"] = old["record"]._replace(boot=9, runs=(*range(900, 908), *old["record"].runs))
-    bring_back(machine, old)
+    restore(machine, old)
     assert_stopped(cluster, machine)
 
 
-def test_a_volume_of_the_same_life_is_noticed_by_the_leader(cluster: Cluster) -> None:
+def test_leader_detects_a_copy_from_the_latest_run(cluster: Cluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     answers = cluster.machines[0].write(b"k")
     cluster.until(lambda: answers.calls)
     cluster.run(1.0)
-    bring_back(machine, old)
+    restore(machine, old)
     assert_stopped(cluster, machine)
 
 
-def test_honest_restarts_are_welcome(cluster: Cluster) -> None:
+def test_normal_restarts_are_accepted(cluster: Cluster) -> None:
     for machine in (*cluster.machines, *cluster.machines):
         answers = machine.write(b"k")
-        cluster.until(lambda: answers.calls)  # noqa: B023  # called at once
+        cluster.until(lambda: answers.calls)  # noqa: B023  # called immediately
         restart(cluster, machine)
     assert all(machine.fatal is None for machine in cluster.machines)
     answers = cluster.machines[1].write(b"last")
@@ -110,11 +112,11 @@ def test_a_removed_member_is_not_remembered(cluster: Cluster) -> None:
     assert [peer.node_id for peer in leader.record.peers] == ["n1"]
 
 
-def test_nothing_is_answered_by_a_node_that_was_told(cluster: Cluster) -> None:
+def test_node_stops_when_it_is_rejected_as_rolled_back(cluster: Cluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
-    bring_back(machine, old)
+    restore(machine, old)
     assert_stopped(cluster, machine)
     answers: list[Any] = []
     machine.replica.read(Consistency.STALE, lambda *found: answers.append(found))

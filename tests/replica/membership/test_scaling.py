@@ -1,4 +1,4 @@
-"""The leader removes members that were scaled away and died before they could ask."""
+"""The leader removes members that were scaled away but died before they could request their removal."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.replica.harness import Cluster, Machine
 
 
 class StatefulSet:
-    """What the API server says to every node; ``failure`` while it says nothing."""
+    """A fake StatefulSet that all nodes query. Queries fail while ``failure`` is set."""
 
     def __init__(self, cluster: Cluster, replicas: int) -> None:
         self.cluster = cluster
@@ -33,7 +33,7 @@ class StatefulSet:
 
 
 def start(count: int, **settings: float) -> tuple[Cluster, StatefulSet, Machine]:
-    """Pods ``kv-0`` … led by the first."""
+    """Start the pods ``kv-0``, ``kv-1``, …, with the first as the leader."""
     cluster = Cluster(count, **settings)
     statefulset = StatefulSet(cluster, count)
     for number, machine in enumerate(cluster.machines):
@@ -50,21 +50,21 @@ def voters(machine: Machine) -> list[str]:
     return sorted(machine.replica.raft.membership.voters)
 
 
-def test_a_dead_member_that_was_scaled_away_is_removed_after_a_grace() -> None:
+def test_dead_member_that_was_scaled_away_is_removed_after_the_grace_period() -> None:
     cluster, statefulset, leader = start(5)
     for machine in cluster.machines[3:]:
         machine.kill()
     statefulset.replicas = 3
     cluster.run(10.0)
-    assert len(voters(leader)) == 5, "not before the grace is over"
+    assert len(voters(leader)) == 5, "not before the grace period is over"
     cluster.until(lambda: len(leader.events("scaled_away_member_removed")) == 2)
     assert voters(leader) == ["n0", "n1", "n2"]
     order = [event["member"] for event in leader.events("scaled_away_member_removed")]
-    assert order == ["n4", "n3"], "one at a time, from the top"
+    assert order == ["n4", "n3"], "one at a time, highest ordinal first"
 
 
 @pytest.mark.slow
-def test_a_dead_member_that_is_wanted_stays() -> None:
+def test_dead_member_within_the_statefulset_stays() -> None:
     cluster, _, leader = start(3)
     cluster.machines[2].kill()
     cluster.run(120.0)
@@ -72,8 +72,8 @@ def test_a_dead_member_that_is_wanted_stays() -> None:
 
 
 @pytest.mark.slow
-def test_nobody_is_removed_while_the_size_is_not_known() -> None:
-    """Nor with 0 replicas: stopped as a whole, to be started again."""
+def test_no_member_is_removed_while_the_size_is_unknown() -> None:
+    """The same holds for 0 replicas, where the whole cluster is stopped and will be restarted."""
     cluster, statefulset, leader = start(3)
     cluster.machines[2].kill()
     statefulset.replicas = 2
@@ -91,16 +91,16 @@ def test_nobody_is_removed_while_the_size_is_not_known() -> None:
 
 
 @pytest.mark.slow
-def test_a_live_member_is_never_removed_unasked() -> None:
-    """It is about to be stopped, and asks then; or the number is raised again before."""
+def test_live_member_is_removed_only_at_its_own_request() -> None:
+    """It will request its removal when it stops, unless the StatefulSet is scaled up again first."""
     cluster, statefulset, leader = start(3)
     statefulset.replicas = 1
     cluster.run(120.0)
     assert len(voters(leader)) == 3
 
 
-def test_never_below_a_majority_of_live_voters() -> None:
-    """Four voters, two of them dead: without either, two of three are left, but then one of two."""
+def test_removals_always_leave_a_majority_of_live_voters() -> None:
+    """A member stays if the live voters are too few to commit its removal."""
     cluster, statefulset, leader = start(5)
     statefulset.replicas = 1
     for machine in cluster.machines[3:]:
@@ -110,12 +110,12 @@ def test_never_below_a_majority_of_live_voters() -> None:
     cluster.until(lambda: voters(leader) == ["n0", "n1"], 60.0)
     cluster.machines[1].kill()
     cluster.run(60.0)
-    assert voters(leader) == ["n0", "n1"], "alone of two it has no majority to decide with"
+    assert voters(leader) == ["n0", "n1"], "one of two voters cannot commit a removal"
 
 
 @pytest.mark.slow
-def test_the_size_is_read_anew_for_each_decision() -> None:
-    """What was read before the members fell silent says nothing."""
+def test_size_is_reread_for_each_decision() -> None:
+    """A size that was read before the members became unreachable may be outdated."""
     cluster, statefulset, leader = start(5)
     statefulset.replicas = 3
     cluster.run(70.0)
@@ -128,16 +128,16 @@ def test_the_size_is_read_anew_for_each_decision() -> None:
 
 
 @pytest.mark.slow
-def test_healthy_nodes_ask_once_a_minute_and_only_one_question_at_a_time() -> None:
+def test_healthy_nodes_query_the_size_once_a_minute() -> None:
     cluster, statefulset, _ = start(3)
     cluster.run(10.0)
-    assert statefulset.asked == 3, "each once, so that missing rights are known before they matter"
+    assert statefulset.asked == 3, "each node checks its permissions at startup"
     statefulset.delay_s = 90.0
     cluster.run(200.0)
     assert statefulset.asked <= 3 * 4
 
 
-def test_a_follower_removes_nobody() -> None:
+def test_follower_removes_no_member() -> None:
     cluster, statefulset, leader = start(3)
     statefulset.replicas = 2
     cluster.machines[2].kill()
@@ -147,7 +147,7 @@ def test_a_follower_removes_nobody() -> None:
     assert len(voters(leader)) == 3
 
 
-def test_a_learner_of_the_past_is_removed_too() -> None:
+def test_learner_that_was_scaled_away_is_removed_too() -> None:
     cluster, statefulset, leader = start(3, promote_stable_s=1000.0)
     new = cluster.add("kv-3")
     new.start()

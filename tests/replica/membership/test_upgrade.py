@@ -1,4 +1,4 @@
-"""The cluster's feature level: raised when all understand it, and what has to wait until then."""
+"""The cluster's feature level is raised once all members support it, and gates newer features."""
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ AFTER_S = 30.0
 RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 
 
-def cluster(*understood: int, **settings: Any) -> Cluster:
-    """A cluster that was founded by version 0.1.0, of nodes that understand these levels; the first leads."""
-    found = Cluster(len(understood), **{"finalize_after_s": AFTER_S, **settings})
-    for machine, level in zip(found.machines, understood, strict=True):
+def cluster(*supported: int, **settings: Any) -> Cluster:
+    """Return a cluster bootstrapped by 0.1.0 whose nodes support the given levels. The first is the
+    leader.
+    """
+    found = Cluster(len(supported), **{"finalize_after_s": AFTER_S, **settings})
+    for machine, level in zip(found.machines, supported, strict=True):
         machine.level = level
     found.found().led_by(0)
     return found
@@ -34,7 +36,7 @@ def cluster_levels(found: Cluster) -> list[int]:
 
 
 def replace(machine: Machine, level: int) -> None:
-    """The pod comes back with another version."""
+    """Restart the machine as a version that supports ``level``."""
     machine.kill()
     machine.level = level
     machine.start()
@@ -57,7 +59,7 @@ def appended(found: Cluster) -> list[int]:
     return [machine.replica.raft.log.last_index for machine in found.machines]
 
 
-def test_the_level_rises_once_all_have_understood_it_for_a_while() -> None:
+def test_level_is_raised_after_all_members_have_supported_it_for_a_while() -> None:
     found = cluster(1, 1, 1)
     found.run(AFTER_S - 5)
     assert cluster_levels(found) == [0, 0, 0]
@@ -66,12 +68,12 @@ def test_the_level_rises_once_all_have_understood_it_for_a_while() -> None:
     digests = {machine.replica.store.digest for machine in found.machines}
     assert len(digests) == 1
     for machine in found.machines:
-        assert machine.record.level == 1, "the data directory says it, too"
+        assert machine.record.level == 1, "the level must be recorded in the data directory"
         assert machine.transport.hello.cluster_level == 1
 
 
 @pytest.mark.slow
-def test_one_old_member_keeps_everybody_at_the_old_level() -> None:
+def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
     found = cluster(1, 1, 0)
     found.run(3 * AFTER_S)
     assert cluster_levels(found) == [0, 0, 0]
@@ -98,7 +100,7 @@ def test_an_old_leader_is_sent_nothing_that_it_cannot_read() -> None:
     assert "n0 runs kvnode 0.1.0" in waits_for(found, found.machines[2]).waiting_for
 
 
-def test_who_goes_back_starts_the_clock_anew() -> None:
+def test_rollback_of_a_member_restarts_the_finalization_timer() -> None:
     found = cluster(1, 1, 1)
     found.run(AFTER_S - 5)
     replace(found.machines[2], 0)
@@ -111,7 +113,7 @@ def test_who_goes_back_starts_the_clock_anew() -> None:
 
 
 @pytest.mark.slow
-def test_who_is_not_heard_of_may_come_back_as_an_older_version() -> None:
+def test_unreachable_member_blocks_the_upgrade() -> None:
     found = cluster(1, 1, 1)
     found.isolate(found.machines[2])
     found.run(3 * AFTER_S)
@@ -123,7 +125,7 @@ def test_who_is_not_heard_of_may_come_back_as_an_older_version() -> None:
 
 
 @pytest.mark.slow
-def test_an_operator_can_have_it_now_or_only_when_asked() -> None:
+def test_operator_can_finalize_when_automatic_finalization_is_off() -> None:
     found = cluster(1, 1, 1, finalize_after_s=0.0)
     found.run(10 * AFTER_S)
     assert cluster_levels(found) == [0, 0, 0]
@@ -137,7 +139,7 @@ def test_an_operator_can_have_it_now_or_only_when_asked() -> None:
     assert waits_for(found, found.machines[1]) == (1, 1, "", -1)
 
 
-def test_an_old_newcomer_is_told_both_versions() -> None:
+def test_old_node_cannot_join_and_the_error_names_both_versions() -> None:
     found = cluster(1, 1, 1, finalize_after_s=1.0)
     found.run(5)
     assert cluster_levels(found) == [1, 1, 1]
@@ -158,7 +160,7 @@ def test_an_old_newcomer_is_told_both_versions() -> None:
         new.kill()
 
 
-def test_an_old_member_that_comes_back_too_late_is_sent_nothing() -> None:
+def test_old_member_that_returns_after_finalization_gets_no_entries() -> None:
     found = cluster(1, 1, 1, finalize_after_s=1.0)
     late = found.machines[2]
     found.run(5)
@@ -175,10 +177,10 @@ def test_an_old_member_that_comes_back_too_late_is_sent_nothing() -> None:
     assert found.machines[0].replica.store.get(b"k") is not None
 
 
-def test_a_new_cluster_begins_with_what_its_founders_understand() -> None:
-    for understood, level in ((1, 1, 1), 1), ((1, 0, 1), 0):
+def test_new_cluster_starts_at_the_level_of_its_initial_members() -> None:
+    for supported, level in ((1, 1, 1), 1), ((1, 0, 1), 0):
         found = Cluster(3)
-        for machine, one in zip(found.machines, understood, strict=True):
+        for machine, one in zip(found.machines, supported, strict=True):
             machine.level = one
             machine.start()
         found.until(lambda f=found: f.leader() is not None)
@@ -199,7 +201,7 @@ def test_a_restore_leaves_the_level_alone() -> None:
 
 @pytest.fixture
 def deletes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As if ``KvDelete(cas=…)`` had come with level 1."""
+    """Pretend that ``KvDelete(cas=…)`` was introduced in level 1."""
     monkeypatch.setattr(feature_levels, "_SHAPES", {**feature_levels._SHAPES})
     feature_levels.since(cas=1)(KvDelete)
     for module in (codec, dispatcher, forwarding):
@@ -221,7 +223,7 @@ def test_a_new_field_waits_for_its_level_and_then_works() -> None:
         assert appended(found) == before
         plain = machine.ask(KvDelete(b"k"))
         found.run(1)
-        assert plain.value.value is True, "without the new field it is what it was"
+        assert plain.value.value is True, "the command works without the new field"
     replace(old, 1)
     found.run(5)
     early = follower.ask(KvDelete(b"k", 7))
@@ -235,12 +237,12 @@ def test_a_new_field_waits_for_its_level_and_then_works() -> None:
 
 
 @pytest.mark.usefixtures("deletes_are_new")
-def test_what_says_nothing_new_is_written_as_ever() -> None:
+def test_command_without_new_fields_keeps_its_old_encoding() -> None:
     assert codec.encode(KvDelete(b"k")) == bytes((0x92, 2, 0xC4, 1)) + b"k"
     assert codec.decode_foreign(codec.encode(KvDelete(b"k", 7)), 99) == KvDelete(b"k", 7)
 
 
-def test_the_leader_judges_what_a_peer_forwards() -> None:
+def test_leader_checks_the_level_of_forwarded_commands() -> None:
     found = cluster(1, 1, 0)
     leader, follower, _ = found.machines
     answers = Answers()
@@ -250,8 +252,8 @@ def test_the_leader_judges_what_a_peer_forwards() -> None:
     assert answers.value[0][0] == "level_too_low"
 
 
-def test_a_directory_is_marked_before_anything_of_the_level_comes() -> None:
-    """Nobody who starts an older version on it finds what it cannot read without a word."""
+def test_data_directory_is_marked_before_data_of_the_new_level_arrives() -> None:
+    """An older version must fail with a clear error instead of reading data that it does not understand."""
     found = cluster(1, 1, 1)
     follower = found.machines[1]
     member = found.machines[0].transport.hello
