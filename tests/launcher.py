@@ -149,7 +149,8 @@ def _launcher(environment: Mapping[str, str]) -> socket.socket:
 def main(orders: socket.socket) -> None:
     """Fork a keeper for each request. This function returns only in the nodes."""
     for module in _READ:
-        importlib.import_module(module)
+        with suppress(ModuleNotFoundError):  # a released version may have it under another name
+            importlib.import_module(module)
     gc.collect()
     gc.freeze()  # otherwise each node's first collection would copy all shared pages
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # keepers are not waited for

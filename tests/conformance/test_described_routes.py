@@ -43,7 +43,8 @@ CONSULS = re.compile(
         (
             r"No cluster leader",
             r"server overloaded, .*",
-            r"No path to datacenter",
+            r"No path to datacenter|WAN Federation is disabled",
+            r"Network segments are not supported in this version of Consul",
             r'strconv\.Parse(Uint|Int): parsing ".*": (invalid syntax|value out of range)',
             r'invalid session ".*"|missing session',
             r"Missing node registration|Must provide Node",
