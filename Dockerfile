@@ -1,33 +1,33 @@
-# The image of one kvnode node. The build context is the repository's root:
+# Image of a kvnode node. Build it from the root of the repository:
 #
 #   docker build -t kvnode:0.3.0-dev --build-arg VERSION=0.3.0-dev .
 #
-# `docker run IMAGE` starts a throw-away node on port 8500, as Consul's image does. Arguments replace
-# that: `IMAGE agent --data-dir=/data …`, `IMAGE kv get KEY`, and Consul's own
+# Without arguments, `docker run IMAGE` starts a development node on port 8500, like Consul's image.
+# Arguments replace that command: `IMAGE agent --data-dir=/data …`, `IMAGE kv get KEY`, or Consul's
 # `IMAGE agent -server -data-dir=/consul/data …`.
 
-# A tag and not a digest, so that a rebuild brings the base's security updates. For builds that must
-# repeat to the byte: --build-arg BASE_IMAGE=docker.io/library/python@sha256:…
+# A tag instead of a digest lets a rebuild pick up security updates. For a reproducible build, pin it:
+# --build-arg BASE_IMAGE=docker.io/library/python@sha256:…
 ARG BASE_IMAGE=docker.io/library/python:3.13-slim
 
-# ---- build: the wheel from the tree, and an environment with nothing but it and its packages ----------
+# ---- Build stage: a virtual environment with only kvnode and its dependencies -------------------------
 FROM ${BASE_IMAGE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
 WORKDIR /src
 
-# Compiling the hot modules takes minutes, and saves a node processor time. `--build-arg COMPILED=false` leaves
-# it out, for instance on a base without Python's headers.
+# Compiling the hot modules takes minutes but reduces CPU usage at run time. Skip it with `--build-arg COMPILED=false`,
+# for example if the base image has no Python headers.
 ARG COMPILED=true
 # hadolint ignore=DL3008,DL3009
 RUN if [ "${COMPILED}" = true ]; then \
         apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev; \
     fi
 
-# Packages before the source: a change in the source alone builds nothing else again.
+# Install dependencies before copying the source, so that source changes do not invalidate this layer.
 COPY docker/build-requirements.txt docker/requirements.txt docker/
 RUN python3 -m venv /opt/build \
     && /opt/build/bin/pip install --require-hashes --only-binary=:all: -r docker/build-requirements.txt \
-    # No pip and no compiler in what is shipped.
+    # The final image needs neither pip nor a compiler in this environment.
     && python3 -m venv --without-pip /opt/kvnode \
     && /opt/build/bin/pip --python /opt/kvnode/bin/python install \
         --require-hashes --only-binary=:all: -r docker/requirements.txt
@@ -38,38 +38,38 @@ RUN HATCH_BUILD_HOOKS_ENABLE=${COMPILED} \
         /opt/build/bin/pip wheel --no-deps --no-index --no-build-isolation --wheel-dir /dist . \
     && /opt/build/bin/pip --python /opt/kvnode/bin/python install --no-deps --no-index /dist/*.whl
 
-# ---- the image ----------------------------------------------------------------------------------------
+# ---- Final image --------------------------------------------------------------------------------------
 FROM ${BASE_IMAGE}
-# A number, so that Kubernetes can check runAsNonRoot. Group 0 may write the folders, for platforms that
-# choose the user themselves. Nothing outside them, /tmp and the mounted volumes is ever written.
-# The account is written by hand: useradd is not in every base.
+# The user is numeric so that Kubernetes can verify runAsNonRoot. Group 0 can write to the directories, for platforms
+# that assign an arbitrary user. kvnode writes only to these directories, /tmp and mounted volumes. The account is added
+# directly because some base images lack useradd.
 RUN echo 'kvnode:x:10001:' >> /etc/group \
     && echo 'kvnode:x:10001:10001::/nonexistent:/usr/sbin/nologin' >> /etc/passwd \
     && install -d -o 10001 -g 0 -m 0770 /data /consul /consul/config /consul/data /consul/log
 
 COPY --from=build /opt/kvnode /opt/kvnode
-# Called as `consul`, for the hooks and probes of manifests that were written for it.
+# The `consul` alias supports hooks and probes in manifests that were written for Consul.
 RUN ln -s kvnode /opt/kvnode/bin/consul
 
-# The byte code is in the image: nothing needs to be written, and nothing can be.
-# After a crash in C code the log shows where each thread was.
+# The bytecode is already in the image, and the file system may be read-only. The fault handler logs each thread's stack
+# after a crash in C code.
 ENV PATH=/opt/kvnode/bin:$PATH PYTHONDONTWRITEBYTECODE=1 PYTHONFAULTHANDLER=1 PYTHONUNBUFFERED=1
 USER 10001:10001
 WORKDIR /
 EXPOSE 8500 8300 8600 8600/udp
 
-# For plain container engines; Kubernetes has probes of its own and ignores this.
+# For plain container engines. Kubernetes ignores this and uses its own probes.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 \
     CMD ["python3", "-c", "import http.client, os, sys; c = http.client.HTTPConnection('127.0.0.1', int(os.environ.get('KVNODE_HTTP_PORT', 8500)), timeout=2); c.request('GET', '/health/live'); sys.exit(c.getresponse().status != 200)"]
 
-# Late, so that a new version builds no layer again.
+# Declared late so that a new version does not invalidate earlier layers.
 ARG VERSION=0.3.0-dev
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="kvnode" \
-      org.opencontainers.image.description="A Consul-like, Raft-replicated key-value store" \
+      org.opencontainers.image.description="A Consul-compatible, Raft-replicated key-value store" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
 
-# Exec form: the node is process 1 and gets SIGTERM itself.
+# The exec form makes the node PID 1, so it receives SIGTERM directly.
 ENTRYPOINT ["kvnode"]
 CMD ["agent", "-dev", "-client=0.0.0.0"]

@@ -1,9 +1,8 @@
 #!/bin/sh
-# A real Kubernetes to test the chart on, for machines without one: its API server, controllers, scheduler,
-# kubelet and proxy, built from the distribution's own source package (Debian 12 has 1.20.2 whole; later
-# releases have only kubectl). Needs root (for the compiler and containerd), 2 GB of disk and some five
-# minutes of two cores, once: the programs stay in ${XDG_CACHE_HOME:-~/.cache}/kvnode/kubernetes. Used by
-# tests/deployment/one_node.py.
+# Build a real Kubernetes (API server, controller manager, scheduler, kubelet and proxy) for
+# tests/deployment/one_node.py. The source is the distribution's package: Debian 12 ships all of 1.20.2, and later
+# releases ship only kubectl. Requires root (to install the compiler and containerd), 2 GB of disk space and about five
+# minutes on two cores. The binaries are cached in ${XDG_CACHE_HOME:-~/.cache}/kvnode/kubernetes.
 set -eu
 
 target=${XDG_CACHE_HOME:-$HOME/.cache}/kvnode/kubernetes
@@ -11,7 +10,7 @@ programs="kube-apiserver kube-controller-manager kube-scheduler kubelet kube-pro
 [ -e "$target/complete" ] && exit 0
 
 if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
-    echo "needs root and apt-get" >&2
+    echo "this script requires root and apt-get" >&2
     exit 1
 fi
 export DEBIAN_FRONTEND=noninteractive
@@ -21,9 +20,9 @@ apt-get -qq install --yes --no-install-recommends \
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-trap 'exit 1' HUP INT TERM  # the shell alone would end without the line above
+trap 'exit 1' HUP INT TERM  # without this, a signal would skip the EXIT trap
 
-# The machine's own package sources, for source packages, without a change to the machine.
+# Derive deb-src entries from the machine's apt sources without changing its configuration.
 mkdir -p "$work/sources" "$work/lists/partial" "$work/cache/archives/partial"
 for file in /etc/apt/sources.list /etc/apt/sources.list.d/*; do
     [ -f "$file" ] && sed -E 's/^Types: deb$/Types: deb-src/; s/^deb /deb-src /' "$file" >"$work/sources/$(basename "$file")"
@@ -41,8 +40,8 @@ for program in $programs; do
     [ -d "cmd/$program" ] || { echo "this release's source package has no $program" >&2; exit 1; }
 done
 
-# What is compiled stays until all is: an interrupted build goes on where it was. Without -trimpath the name of
-# the temporary directory is part of every result.
+# Keep the build cache until the end, so that an interrupted build resumes. Without -trimpath, the name of the temporary
+# directory would be part of every cache key.
 export GO111MODULE=off CGO_ENABLED=0 GOPATH="$work/go" GOCACHE="$target/build" GOFLAGS=-trimpath
 version=v1.20.2
 flags="-s -w"
@@ -51,7 +50,7 @@ for package in component-base/version client-go/pkg/version; do
     flags="$flags -X $name.gitVersion=$version -X $name.gitMajor=1 -X $name.gitMinor=20"
 done
 
-# The API server's own description of its types is generated, and not in the package.
+# The API server's OpenAPI definitions are generated code and are missing from the package.
 go build -o "$work/openapi-gen" ./vendor/k8s.io/kube-openapi/cmd/openapi-gen
 types=$(grep -rlE '^// \+k8s:openapi-gen=' --include='*.go' staging/src/k8s.io pkg/apis |
     grep -vE '_test|sample-|code-generator|examples|testdata' | xargs -n 1 dirname | sort -u |
@@ -66,7 +65,7 @@ for program in $programs; do
     go build -ldflags "$flags" -o "$target/$program" "./cmd/$program"
 done
 
-# What holds a pod's namespaces open. As first process it also takes in those that lost their parent.
+# The pause container holds a pod's namespaces open. As PID 1, it also reaps orphaned processes.
 mkdir "$work/pause"
 cat >"$work/pause/main.go" <<'END'
 package main

@@ -1,11 +1,11 @@
-"""Write what the chart repeats from elsewhere: its README's table, its schema's settings, its defaults.
+"""Generate the chart's values tables, settings schema and defaults file.
 
 Usage: python scripts/chart_docs.py [--check]
 
-The table comes from the ``# --`` comments in ``values.yaml``, so that a value and its meaning stand
-together. The settings come from ``kvnode/config/settings.py``, so that a chart refuses what the agent would.
-Templates cannot read ``values.yaml``, so ``files/defaults.json`` has what stands for a value that is missing.
-``--check`` writes nothing and ends with exit code 1 when something is not current.
+The README's tables come from the ``# --`` comments in ``values.yaml``. The settings schema comes from
+``kvnode/config/settings.py``, so that the chart rejects the same settings as the agent. Templates
+cannot read ``values.yaml``, so they fill in missing values from ``files/defaults.json``. ``--check``
+writes nothing and exits with 1 if a file is out of date.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ OWNED = frozenset(
         "kubernetes_statefulset", "kubernetes_namespace", "kubernetes_first_ordinal", "read_replica",
     }
 )  # fmt: skip
-"""Settings that the chart gives by flags; in ``settings`` they would have no effect."""
+"""Settings that the chart passes as flags, so they would have no effect in ``settings``."""
 
 
 class Row(NamedTuple):
-    """One value."""
+    """A documented chart value."""
 
     key: str
     value: Any
@@ -41,12 +41,12 @@ class Row(NamedTuple):
 
     @property
     def default(self) -> str:
-        """As the table shows it."""
+        """The default as JSON, escaped for a Markdown table."""
         return json.dumps(self.value, ensure_ascii=False).replace("|", "\\|")
 
 
 def main(*, check: bool) -> int:
-    """Write, or compare; return the exit code."""
+    """Update the generated files, or only check them, and return the exit code."""
     stale = []
     for path, text in written().items():
         if path.read_text() == text:
@@ -55,13 +55,13 @@ def main(*, check: bool) -> int:
         if not check:
             path.write_text(text)
     for path in stale:
-        verb = "is not current" if check else "was written"
+        verb = "is out of date" if check else "was written"
         sys.stderr.write(f"{path.relative_to(ROOT)} {verb}\n")
     return 1 if check and stale else 0
 
 
 def written() -> dict[Path, str]:
-    """Return every file with its current text."""
+    """Return the expected contents of every generated file."""
     return {
         CHART / "README.md": readme(),
         CHART / "values.schema.json": schema(),
@@ -70,7 +70,7 @@ def written() -> dict[Path, str]:
 
 
 def defaults() -> str:
-    """Return the default of every value; that of a map with free keys stands behind the key ""."""
+    """Return all defaults as JSON. The default of a free-form map is stored under the key ""."""
     document = yaml.compose((CHART / "values.yaml").read_text())
     lines = (CHART / "values.yaml").read_text().splitlines()
     found: dict[str, Any] = {}
@@ -84,7 +84,7 @@ def defaults() -> str:
 
 
 def readme() -> str:
-    """Return the README with a current table."""
+    """Return the README with regenerated tables."""
     text = (CHART / "README.md").read_text()
     before, _, rest = text.partition(BEGIN)
     _, _, after = rest.partition(END)
@@ -92,7 +92,7 @@ def readme() -> str:
 
 
 def schema() -> str:
-    """Return the schema with current settings."""
+    """Return the values schema with regenerated settings."""
     document = json.loads((CHART / "values.schema.json").read_text())
     document["definitions"]["settings"] = settings_schema()
     return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
@@ -155,7 +155,7 @@ def tables(text: str) -> str:
 
 
 def _rows(node: Any, lines: list[str], prefix: str) -> Any:
-    """Yield (line, row) of every value that has a comment, and of what is in the others."""
+    """Yield (line number, row) for each commented value, descending into uncommented maps."""
     for key, value in node.value:
         name = f"{prefix}{key.value}"
         comment = _comment(lines, key.start_mark.line)
@@ -169,7 +169,7 @@ def _rows(node: Any, lines: list[str], prefix: str) -> Any:
 
 
 def _comment(lines: list[str], at: int) -> str:
-    """Return the ``# --`` comment right above a line; empty when there is none."""
+    """Return the ``# --`` comment directly above a line, or an empty string."""
     found: list[str] = []
     while at > 0 and lines[at - 1].strip().startswith("#"):
         at -= 1

@@ -1,11 +1,11 @@
 #!/bin/sh
-# Grow the claims of a StatefulSet. Kubernetes refuses a new size in volumeClaimTemplates, and `helm upgrade` then leaves
-# a failed revision. So: each claim is grown by itself, the StatefulSet is deleted without its pods, and the next
-# `helm upgrade` (or `kubectl apply -k`) makes it anew with the new size and takes the running pods over.
+# Expand the volumes of a StatefulSet. Kubernetes rejects a new size in volumeClaimTemplates, so a plain `helm upgrade`
+# fails. This script patches each claim and deletes the StatefulSet but not its pods. The next `helm upgrade` (or
+# `kubectl apply -k`) recreates the StatefulSet with the new size and adopts the running pods.
 #
-# Usage: scripts/grow-volumes.sh NAMESPACE STATEFULSET SIZE        such as: default kvnode 5Gi
+# Usage: scripts/grow-volumes.sh NAMESPACE STATEFULSET SIZE        for example: default kvnode 5Gi
 #
-# Needs a StorageClass with allowVolumeExpansion. Safe to run again. KUBECTL names another kubectl.
+# Requires a StorageClass with allowVolumeExpansion. Safe to run again. Set KUBECTL to use a different kubectl.
 set -eu
 
 if [ $# -ne 3 ]; then
@@ -17,16 +17,16 @@ kubectl() { "${KUBECTL:-kubectl}" --namespace "$namespace" "$@"; }
 
 claims=$(kubectl get pvc --output name | sed 's|.*/||' | grep -E "^data-$name-[0-9]+$" || true)
 if [ -z "$claims" ]; then
-    echo "no claims called data-$name-N in $namespace" >&2
+    echo "no claims named data-$name-N in $namespace" >&2
     exit 1
 fi
 
-# All of them, before any is touched.
+# Check all claims before changing any.
 for claim in $claims; do
     class=$(kubectl get pvc "$claim" --output 'jsonpath={.spec.storageClassName}')
     if [ -z "$class" ] ||
         [ "$(kubectl get storageclass "$class" --output 'jsonpath={.allowVolumeExpansion}')" != true ]; then
-        echo "$claim: its StorageClass '$class' does not allow volumes to grow" >&2
+        echo "$claim: its StorageClass '$class' does not allow volume expansion" >&2
         exit 1
     fi
 done
@@ -36,7 +36,7 @@ for claim in $claims; do
         --patch "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"$size\"}}}}"
 done
 
-# The upgrade cannot look up how many pods there are, once the StatefulSet is gone.
+# Record the pod count now, because the upgrade cannot look it up once the StatefulSet is gone.
 shown='jsonpath={.spec.replicas}{.metadata.labels.app\.kubernetes\.io/component}'
 present=$(kubectl get statefulset "$name" --ignore-not-found --output "$shown")
 replicas=${present%%[!0-9]*}
@@ -45,15 +45,15 @@ case $present in
 *) values="persistence.perPod.size=$size,replicas=${replicas:-NUMBER_OF_PODS}" ;;
 esac
 
-# Orphan: the pods run on. They have no controller until the StatefulSet is back, so do not stop here.
+# The orphaned pods keep running but have no controller, so recreate the StatefulSet promptly.
 kubectl delete statefulset "$name" --cascade=orphan --ignore-not-found
 
 cat >&2 <<END
 
-Now make the StatefulSet anew, with the new size:
+Now recreate the StatefulSet with the new size:
 
     helm upgrade RELEASE helm/kvnode --namespace $namespace --reset-then-reuse-values --set $values
 
-Volumes that cannot grow while they are in use show FileSystemResizePending (kubectl describe pvc); then
-restart the pods one by one: kubectl --namespace $namespace rollout restart statefulset $name
+If `kubectl describe pvc` shows FileSystemResizePending, the volumes cannot be expanded while in use.
+In that case, restart the pods: kubectl --namespace $namespace rollout restart statefulset $name
 END

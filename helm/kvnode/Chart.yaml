@@ -1,6 +1,6 @@
 apiVersion: v2
 name: kvnode
-description: A small, strongly consistent key-value store that speaks Consul's KV API, as a StatefulSet.
+description: A Raft-replicated, Consul-compatible key-value store, deployed as a StatefulSet.
 type: application
 version: 0.3.0-dev
 appVersion: 0.3.0-dev

@@ -1,101 +1,105 @@
-# Every value of the chart. `# --` comments become the table in README.md (`make docs`); a test fails while the
-# two differ. What is not listed here is refused by values.schema.json, not ignored. An empty key (`tolerations:`) means
-# the default; of `resources` and the security contexts it means none.
+# Default values of the chart. `make docs` generates the tables in README.md from the `# --` comments.
+# values.schema.json rejects unknown values. A key without a value (`tolerations:`) selects the default, except that it
+# clears `resources` and the security contexts.
 
 # ## Cluster
 
-# -- Number of pods. Odd numbers are best: an even one tolerates no more failures than the odd one below it.
-# Safe to raise and to lower at any time, in one step too: see `membership`. `null`: 3 at first, and at an upgrade as many as there
-# are, so that `kubectl scale` holds.
+# -- Number of voting pods. Use an odd number: an even number tolerates no more failures than the odd number below it.
+# You can scale up or down by any amount in one step (see `membership`). `null` means 3 on install and the current count
+# on upgrade, so upgrades preserve the effect of `kubectl scale`.
 replicas: null
 
-# -- Whether the first pods found a cluster together when all their volumes are empty. The number they expect is
-# `replicas`; each pod reads it from a ConfigMap at its first start, so that a later change restarts no
-# pod and founds nothing again. `false`: never found one, only join.
+# -- Bootstrap a new cluster when all volumes are empty. The pods wait for `replicas` nodes. They read that number from
+# a ConfigMap on first start, so changing it later neither restarts pods nor bootstraps again. If `false`, pods only
+# join an existing cluster.
 bootstrap: true
 
-# -- The agent's settings, by the names in docs/reference/settings.md, such as `log_level: debug` or
-# `value_bytes_max: 1MiB`. A change restarts the pods, one by one. Those that the chart gives itself (names,
-# addresses, ports, directories) are refused.
+# -- Agent settings (docs/reference/settings.md), such as `log_level: debug` or `value_bytes_max: 1MiB`. A change
+# triggers a rolling restart. Settings that the chart manages (names, addresses, ports, directories) are rejected.
 settings: {}
 
-# -- More arguments for `kvnode agent`.
+# -- Additional arguments for `kvnode agent`.
 extraArgs: []
 
-# -- Domain of the Kubernetes cluster.
+# -- DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
 
 membership:
-  # -- Whether pods that are scaled away are removed from the cluster by themselves: at SIGTERM a pod whose ordinal is at or above the
-  # StatefulSet's `spec.replicas` asks to be removed and waits; the leader removes those that died before they could. Gives the pods
-  # a token and a Role that may `get` this one StatefulSet. `false`: `kvnode operator raft remove-peer` by hand.
+  # -- Remove scaled-down pods from the Raft configuration automatically. On SIGTERM, a pod whose ordinal is at or above
+  # the StatefulSet's `spec.replicas` requests its own removal and waits for it. The leader removes pods that died
+  # first. This gives the pods a token and a Role that can `get` their StatefulSet. If `false`, run `kvnode operator
+  # raft remove-peer` yourself.
   automaticRemoval: true
-  # -- Whether a Job removes members ahead of a `helm upgrade` that lowers `replicas`. Only of use without `automaticRemoval`, or
-  # where pods are killed without their grace period.
+  # -- Run a Job that removes members before a `helm upgrade` that lowers `replicas`. Useful only if `automaticRemoval`
+  # is off or pods are killed without a grace period.
   preUpgradeHook: false
 
 # ## Read replicas
 
-# Nodes that hold all data and never vote: more reads (`?stale` from their own data), not more safety.
+# Read replicas hold all data, serve `?stale` reads locally and never vote. They add read capacity but no fault
+# tolerance.
 readReplicas:
-  # -- Whether to run any.
+  # -- Deploy read replicas.
   enabled: false
-  # -- How many, unless they are scaled by an autoscaler.
+  # -- Number of read replicas. Ignored with autoscaling.
   replicas: 1
-  # -- `perPod` or `ephemeral` storage; empty: as `persistence.mode`. Their data are copies.
+  # -- Storage mode, `perPod` or `ephemeral`. Defaults to `persistence.mode`. Read replicas hold only copies of the
+  # data.
   mode: ""
-  # -- Size of each claim; empty: as the voters'.
+  # -- Size of each claim. Defaults to `persistence.perPod.size`.
   size: ""
-  # -- StorageClass of each claim; empty: as the voters'.
+  # -- StorageClass of each claim. Defaults to `persistence.perPod.storageClass`.
   storageClass: ""
-  # -- Resources; empty: as the voters'.
+  # -- Resource requests and limits. Defaults to the top-level `resources`.
   resources: {}
-  # -- Node selector; empty: as the voters'.
+  # -- Node selector. Defaults to the top-level `nodeSelector`.
   nodeSelector: {}
-  # -- Tolerations; empty: as the voters'.
+  # -- Tolerations. Defaults to the top-level `tolerations`.
   tolerations: []
-  # -- Affinity; empty: as the voters'.
+  # -- Affinity. Defaults to the top-level `affinity`.
   affinity: {}
-  # -- Topology spread constraints; empty: as the voters'.
+  # -- Topology spread constraints. Defaults to the top-level `topologySpreadConstraints`.
   topologySpreadConstraints: []
-  # -- PriorityClass; empty: as the voters'.
+  # -- PriorityClass. Defaults to the top-level `priorityClassName`.
   priorityClassName: ""
   service:
-    # -- Type of the read replicas' own Service. It takes the other values of `service` too, but for the IP families.
+    # -- Type of the read replicas' Service. This section also accepts the other keys of `service`, except the IP
+    # families.
     type: ClusterIP
-    # -- Labels of that Service.
+    # -- Labels of the read replicas' Service.
     labels: {}
-    # -- Annotations of that Service.
+    # -- Annotations of the read replicas' Service.
     annotations: {}
   autoscaling:
-    # -- Whether a HorizontalPodAutoscaler says how many.
+    # -- Scale the read replicas with a HorizontalPodAutoscaler.
     enabled: false
-    # -- At least.
+    # -- Minimum number of read replicas.
     minReplicas: 1
-    # -- At most.
+    # -- Maximum number of read replicas.
     maxReplicas: 5
-    # -- CPU to aim at, in percent of the request; 0: not by CPU.
+    # -- Target CPU utilization as a percentage of the request. 0 disables scaling on CPU.
     targetCPUUtilizationPercentage: 70
-    # -- More metrics, as in autoscaling/v2.
+    # -- Additional metrics, in autoscaling/v2 format.
     metrics: []
-    # -- How fast, as in autoscaling/v2.
+    # -- Scaling behavior, in autoscaling/v2 format.
     behavior: {}
 
 # ## TLS and secrets
 
 tls:
-  # -- Whether peers talk by mutual TLS only, and clients by HTTPS.
+  # -- Require mutual TLS (mTLS) between nodes, and serve HTTPS to clients.
   enabled: false
-  # -- Where the certificate comes from: `certManager`, `existingSecret`, or `generated` by a Job with a CA of the release's own.
-  # One certificate is for all pods. A new one is taken without a restart.
+  # -- Source of the certificate: `certManager`, `existingSecret`, or `generated` (a Job creates a CA for the release).
+  # All pods share one certificate and reload it without a restart.
   source: generated
-  # -- Secret with `tls.crt`, `tls.key` and `ca.crt`, for the names in docs/operations/kubernetes.md.
+  # -- Secret with `tls.crt`, `tls.key` and `ca.crt`. docs/operations/kubernetes.md lists the names that the certificate
+  # must cover.
   existingSecret: ""
-  # -- Whether the HTTP port speaks HTTPS; `false`: TLS among the peers alone.
+  # -- Serve HTTPS on the HTTP port. If `false`, only connections between nodes use TLS.
   http: true
-  # -- Whether HTTP clients must show a certificate of the CA. Probes need none.
+  # -- Require HTTP clients to present a certificate signed by the CA. Probes are exempt.
   verifyClients: false
-  # -- More names for the certificate, such as the host of an Ingress that passes TLS through.
+  # -- Additional DNS names for the certificate, such as the host of an Ingress with TLS passthrough.
   extraNames: []
   certManager:
     issuerRef:
@@ -105,93 +109,97 @@ tls:
       kind: Issuer
       # -- API group of the Issuer.
       group: cert-manager.io
-    # -- For how long a certificate is good.
+    # -- Lifetime of the certificate.
     duration: 2160h
-    # -- How long before its end it is renewed.
+    # -- How long before expiry the certificate is renewed.
     renewBefore: 720h
   generated:
-    # -- For how many days a certificate is good. Renewed when a third of that is left; the CA is good for ten years.
+    # -- Lifetime of the certificate in days. It is renewed when a third of that remains. The CA is valid for ten years.
     days: 90
-    # -- When a CronJob looks whether it is time.
+    # -- Schedule of the CronJob that renews the certificate when it is due.
     renewSchedule: 23 3 * * *
 
-# A secret that peers prove to each other before anything else. With `tls` it is a second lock, without it the only one.
+# A shared secret with which nodes authenticate each other on the peer port. It works with or without `tls`.
 peerSecret:
-  # -- Whether a Job makes one at the first install. Kept at upgrades and at uninstall.
+  # -- Generate a peer secret with a Job on first install. Upgrades and uninstall keep it.
   generate: false
-  # -- Whether a new install with `acl.enabled` gets a generated secret even without `generate`. An existing release is not
-  # given one, because its old and new pods would reject each other (docs/operations/kubernetes.md).
+  # -- Generate a peer secret for a new install with `acl.enabled`, even without `generate`. An existing release does
+  # not get one, because its old and new pods would reject each other (docs/operations/kubernetes.md).
   withAcl: true
-  # -- Secret to use instead.
+  # -- Existing Secret to use instead of a generated one.
   existingSecret: ""
-  # -- Key in the Secret. Its value may have several lines: the first is shown, all are accepted, so that it can be changed
-  # without a stop.
+  # -- Key in the Secret. The value may list several secrets, one per line. Nodes present the first and accept all of
+  # them, which allows rotation without downtime.
   key: secret
 
-# ## Access rules
+# ## ACLs
 
 acl:
-  # -- Whether requests must show a token (docs/operations/acls.md). A Job makes the tokens once, into the Secret `…-acl`: `management`
-  # may do everything, `metrics` is for Prometheus, `jobs` for `helm test`. They are kept at upgrades and at uninstall.
+  # -- Enable ACLs (docs/operations/acls.md). A Job generates three tokens once and stores them in the Secret `…-acl`:
+  # `management` (full access), `metrics` (for Prometheus) and `jobs` (for `helm test` and scaling down). Upgrades and
+  # uninstall keep them.
   enabled: false
-  # -- What holds where no rule says anything: `deny`, `allow`, or `warn`, which allows and logs what `deny` would refuse.
+  # -- Decision when no rule matches: `deny`, `allow`, or `warn`, which allows the request but logs it if `deny` would
+  # have denied it.
   defaultPolicy: deny
-  # -- Secret with a token for management, a UUID, to use instead.
+  # -- Existing Secret with a management token (a UUID) to use instead of a generated one.
   existingSecret: ""
-  # -- Its key.
+  # -- Key of the management token in `existingSecret`.
   existingSecretKey: management
-  # -- Policies to make, as in Consul's API: `[{Name: shop, Rules: 'key_prefix "shop/" { policy = "write" }'}]`.
+  # -- Policies to create, in the format of Consul's API: `[{Name: shop, Rules: 'key_prefix "shop/" { policy = "write"
+  # }'}]`.
   policies: []
-  # -- Roles to make: `[{Name: shop, Policies: [{Name: shop}]}]`.
+  # -- Roles to create: `[{Name: shop, Policies: [{Name: shop}]}]`.
   roles: []
   kubernetes:
-    # -- Whether pods can log in with the token of their service account, by the auth method `kubernetes`. An account of its own gets
-    # the right to ask the API server whose token it is (ClusterRole `system:auth-delegator`).
+    # -- Let pods log in with their service account token through the `kubernetes` auth method. This binds a dedicated
+    # service account to the ClusterRole `system:auth-delegator`, which lets it review tokens.
     enabled: false
-    # -- For how long they are logged in, at most 24h.
+    # -- Lifetime of the ACL tokens issued at login, at most 24h.
     maxTokenTTL: 1h
-    # -- Who gets what: `[{Selector: 'serviceaccount.namespace=="shop"', BindType: role, BindName: shop}]`.
+    # -- Binding rules of the auth method: `[{Selector: 'serviceaccount.namespace=="shop"', BindType: role, BindName:
+    # shop}]`.
     bindingRules: []
 
 # ## Backup
 
 backup:
-  # -- Whether a CronJob saves snapshots, checked after they are written.
+  # -- Run a CronJob that saves snapshots and checks their integrity.
   enabled: false
-  # -- When.
+  # -- Cron schedule of the backups.
   schedule: 17 2 * * *
-  # -- Time zone of the schedule; empty: the controller's.
+  # -- Time zone of the schedule. Defaults to that of the kube-controller-manager.
   timeZone: ""
-  # -- How many snapshots are kept; 0: all.
+  # -- Number of snapshots to retain. 0 retains all.
   keep: 14
-  # -- For how many days they are kept; 0: for any time. The new one always stays.
+  # -- Maximum age of a snapshot in days. 0 means no limit. The newest snapshot is always retained.
   keepDays: 0
-  # -- Whether each snapshot is also restored, into a throw-away cluster inside the Job, and compared.
+  # -- Also restore each snapshot into a temporary cluster inside the Job, and compare the data.
   verify: false
   s3:
-    # -- Folder in S3-compatible storage to save to instead of a claim, such as `s3://bucket/kvnode/`; empty: the claim.
+    # -- Prefix in S3-compatible storage, such as `s3://bucket/kvnode/`. If empty, snapshots are saved to a claim.
     url: ""
-    # -- Address of the storage, such as `https://minio.example`; empty: Amazon's.
+    # -- S3 endpoint, such as `https://minio.example`. Defaults to Amazon S3.
     endpoint: ""
-    # -- Its region.
+    # -- S3 region.
     region: us-east-1
-    # -- PEM certificate of the private CA that signed the endpoint's certificate; empty: the public CAs.
+    # -- PEM certificate of the private CA that signed the endpoint's certificate. Defaults to the public CAs.
     caCert: ""
     # -- Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     existingSecret: ""
-    # -- Service account of the pods, where its role may use the bucket (IRSA) and there is no such Secret.
+    # -- Service account whose IAM role can access the bucket (IRSA). An alternative to `existingSecret`.
     serviceAccountName: ""
-  # -- Claim to write to; empty: the chart makes one and keeps it at uninstall.
+  # -- Existing claim for the snapshots. If empty, the chart creates a claim, which uninstall keeps.
   existingClaim: ""
-  # -- Size of the claim that the chart makes.
+  # -- Size of the created claim.
   size: 5Gi
-  # -- StorageClass of the claim that the chart makes; empty: the cluster's default; `-`: none.
+  # -- StorageClass of the created claim. Empty selects the cluster's default, and `-` selects no class.
   storageClass: ""
-  # -- Access modes of the claim that the chart makes.
+  # -- Access modes of the created claim.
   accessModes: [ReadWriteOnce]
-  # -- How long one run may take, s.
+  # -- Time limit of one backup in seconds.
   activeDeadlineSeconds: 3600
-  # -- Resources of backup and restore. Others, such as a limit of CPU, are as in `jobs.resources`.
+  # -- Resources of the backup and restore containers. Other entries, such as a CPU limit, come from `jobs.resources`.
   resources:
     requests:
       cpu: 50m
@@ -199,83 +207,86 @@ backup:
     limits:
       memory: 512Mi
   upload:
-    # -- Image of a container that sends what is in /backup elsewhere once a snapshot was saved (rclone, aws-cli, …); empty: none.
+    # -- Image of an optional container (rclone, aws-cli, …) that uploads /backup after a snapshot has been saved.
     image: ""
-    # -- Its command.
+    # -- Command of the upload container.
     command: []
-    # -- Its arguments, such as `[copy, /backup, s3:bucket/kvnode]`.
+    # -- Arguments of the upload container, such as `[copy, /backup, s3:bucket/kvnode]`.
     args: []
-    # -- Its environment.
+    # -- Environment variables of the upload container.
     env: []
-    # -- Its environment from Secrets and ConfigMaps.
+    # -- Secrets and ConfigMaps that supply environment variables to the upload container.
     envFrom: []
 
 restore:
-  # -- Whether a Job restores a snapshot after the first install. Refused where there are keys already.
+  # -- Restore a snapshot with a Job after the first install. The Job fails if the cluster already has keys.
   enabled: false
-  # -- Claim that holds it.
+  # -- Claim that contains the snapshot.
   existingClaim: ""
-  # -- Instead of a claim: a file, or a folder's newest one, in S3-compatible storage, `s3://…`. The rest is as in `backup.s3`.
+  # -- `s3://…` URL to restore from instead of a claim. A prefix selects its newest snapshot. Endpoint and credentials
+  # come from `backup.s3`.
   s3Url: ""
-  # -- File in the claim, or a folder: its newest `.snap`.
+  # -- Path of the snapshot in the claim. A directory selects its newest `.snap` file.
   file: "."
-  # -- How long it may take, s.
+  # -- Time limit of the restore in seconds.
   activeDeadlineSeconds: 1800
 
 # ## Jobs
 
-# The pods that run once: backup, restore, Secrets, scaling down, `helm test`. What is empty here is as the nodes'.
+# Values for all one-off pods: backup, restore, Secret generation, ACL setup, scale-down and `helm test`. An empty
+# PriorityClass, security context, node selector or toleration list is inherited from the kvnode pods.
 jobs:
   # -- Labels of the Jobs and CronJobs.
   labels: {}
   # -- Annotations of the Jobs and CronJobs.
   annotations: {}
-  # -- Labels of their pods. A mesh's sidecar would keep a Job from ending, unless the mesh runs it as a native sidecar.
+  # -- Labels of the Job pods. The default disables Istio's sidecar, which keeps a Job from completing unless it is a
+  # native sidecar.
   podLabels:
     sidecar.istio.io/inject: "false"
-  # -- Annotations of their pods.
+  # -- Annotations of the Job pods.
   podAnnotations:
     linkerd.io/inject: disabled
-  # -- Resources of their containers. A quota on limits.cpu needs one here.
+  # -- Resources of the Job containers. Set a CPU limit if a ResourceQuota covers `limits.cpu`.
   resources:
     requests:
       cpu: 50m
       memory: 128Mi
     limits:
       memory: 512Mi
-  # -- PriorityClass of their pods.
+  # -- PriorityClass of the Job pods.
   priorityClassName: ""
-  # -- Security context of their pods.
+  # -- Security context of the Job pods.
   podSecurityContext: {}
-  # -- Security context of their containers.
+  # -- Security context of the Job containers.
   securityContext: {}
-  # -- Node selector.
+  # -- Node selector of the Job pods.
   nodeSelector: {}
-  # -- Tolerations.
+  # -- Tolerations of the Job pods.
   tolerations: []
 
 # ## Parent charts
 
-# -- For a parent chart that names it: `condition: kvnode.enabled`. Of no other use.
+# -- Used only by a parent chart that declares this dependency with `condition: kvnode.enabled`.
 enabled: true
 
 global:
-  # -- Registry of the image, in place of the one in `image.repository`.
+  # -- Overrides the registry in `image.repository`.
   imageRegistry: ""
-  # -- More names of pull Secrets: `[registry]` or `[{name: registry}]`.
+  # -- Additional image pull Secrets: `[registry]` or `[{name: registry}]`.
   imagePullSecrets: []
-  # -- StorageClass of all claims that name none. Those of a release that is there already stay.
+  # -- Default StorageClass of all claims. The claims of an existing release keep their class.
   storageClass: ""
 
 # ## Names
 
-# -- Replaces the chart's name in the names of objects.
+# -- Overrides the chart name in object names.
 nameOverride: ""
 
-# -- Replaces the whole name of objects; at most 52 characters.
+# -- Overrides the full name of objects. At most 52 characters.
 fullnameOverride: ""
 
-# -- Labels for every object. Not for the pods' selector, nor for the claims: those cannot be changed later.
+# -- Labels for every object. They are not added to selectors or claim templates, which are immutable.
 commonLabels: {}
 
 # -- Annotations for every object.
@@ -287,58 +298,61 @@ statefulSetAnnotations: {}
 # ## Image
 
 image:
-  # -- Image name with its registry. There is no public one yet: build it from the Dockerfile and push it to yours.
+  # -- Image name, including the registry. There is no public image yet: build one from the Dockerfile and push it to
+  # your registry.
   repository: kvnode
-  # -- Tag; empty: the chart's appVersion.
+  # -- Image tag. Defaults to the chart's appVersion.
   tag: ""
-  # -- Digest `sha256:…`; wins over the tag.
+  # -- Image digest (`sha256:…`). Takes precedence over the tag.
   digest: ""
-  # -- When to pull.
+  # -- Image pull policy.
   pullPolicy: IfNotPresent
-  # -- Names of pull Secrets: `[registry]` or `[{name: registry}]`.
+  # -- Image pull Secrets: `[registry]` or `[{name: registry}]`.
   pullSecrets: []
 
 # ## Storage
 
 persistence:
-  # -- `perPod`: a claim for each pod (volumeClaimTemplates). `shared`: one ReadWriteMany claim in which each pod has the
-  # folder of its name (subPathExpr). `ephemeral`: emptyDir, the data are gone with the pod.
+  # -- Storage mode. `perPod`: one claim per pod (volumeClaimTemplates). `shared`: one ReadWriteMany claim with a
+  # directory per pod (subPathExpr). `ephemeral`: an emptyDir, whose data is lost with the pod.
   mode: perPod
-  # -- Where the volume is mounted.
+  # -- Mount path of the data volume.
   mountPath: /data
   perPod:
-    # -- StorageClass; empty: the cluster's default; `-`: none, for volumes made by hand.
+    # -- StorageClass. Empty selects the cluster's default, and `-` selects no class, for statically provisioned
+    # volumes.
     storageClass: ""
-    # -- Size of each claim. Kubernetes does not let a StatefulSet change it: docs/operations/kubernetes.md says how it grows.
+    # -- Size of each claim. This is immutable in a StatefulSet; docs/operations/kubernetes.md explains how to expand
+    # volumes.
     size: 1Gi
-    # -- Access modes of each claim. ReadWriteOncePod keeps a second pod of the same name out.
+    # -- Access modes of each claim. ReadWriteOncePod prevents a second pod with the same name from mounting the volume.
     accessModes: [ReadWriteOnce]
     # -- Annotations of the claims.
     annotations: {}
     # -- Labels of the claims.
     labels: {}
-    # -- Selector for volumes made by hand.
+    # -- Label selector for statically provisioned volumes.
     selector: {}
     retention:
-      # -- What becomes of the claims when the StatefulSet is deleted: `Retain` or `Delete`.
+      # -- Retention of the claims when the StatefulSet is deleted: `Retain` or `Delete`.
       whenDeleted: Retain
-      # -- What becomes of a claim when its pod is scaled away. `Retain`: the pod finds its old volume when it is back,
-      # is told that it was removed, sets the old data aside and joins as new.
+      # -- Retention of a claim when its pod is scaled down. With `Retain`, a returning pod learns that it was removed,
+      # quarantines its old data and joins as a new member.
       whenScaled: Retain
   shared:
-    # -- Claim to use, in the release's namespace; empty: the chart makes one and keeps it at uninstall.
+    # -- Existing claim in the release's namespace. If empty, the chart creates a claim, which uninstall keeps.
     existingClaim: ""
-    # -- StorageClass of the claim that the chart makes; empty: the cluster's default; `-`: none.
+    # -- StorageClass of the created claim. Empty selects the cluster's default, and `-` selects no class.
     storageClass: ""
-    # -- Size of the claim that the chart makes: for all pods together.
+    # -- Size of the created claim, for all pods together.
     size: 3Gi
-    # -- Folder of a pod in the claim. Its parent must be writable for the pod's user: the kubelet makes the folder as root
-    # with the parent's mode, and `fsGroup` does nothing on most NFS.
+    # -- Directory of each pod in the claim. The parent must be writable by the pod's user, because the kubelet creates
+    # the directory as root with the parent's mode, and `fsGroup` has no effect on most NFS servers.
     subPathExpr: $(POD_NAME)
   ephemeral:
-    # -- `Memory` for a RAM disk, which counts as the pod's memory.
+    # -- Set to `Memory` for a RAM disk, which counts toward the pod's memory usage.
     medium: ""
-    # -- Largest size, such as `1Gi`; empty: unlimited.
+    # -- Size limit, such as `1Gi`. Empty means no limit.
     sizeLimit: ""
 
 # ## Network
@@ -346,96 +360,100 @@ persistence:
 ports:
   # -- Port of the HTTP API in the pods.
   http: 8500
-  # -- Port for the other pods.
+  # -- Port for Raft traffic between the pods.
   raft: 8300
 
-# -- Address to listen on in the pods; `::`: IPv6 and IPv4. The default is both as well once `service.ipFamilyPolicy` or
-# `service.ipFamilies` ask for IPv6.
+# -- Address that the pods listen on. `::` covers IPv6 and IPv4. The default also covers both if
+# `service.ipFamilyPolicy` or `service.ipFamilies` requests IPv6.
 listenAddress: 0.0.0.0
 
-# The Service for clients: ready pods only, any pod takes any request.
+# The client Service routes to ready pods. Any pod can serve any request.
 service:
   # -- Type of the client Service.
   type: ClusterIP
   # -- Port of the client Service.
   port: 8500
-  # -- Node port, where the type has one; 0: chosen by the cluster.
+  # -- Node port, for Service types that have one. 0 lets Kubernetes choose.
   nodePort: 0
   # -- Labels of the client Service.
   labels: {}
   # -- Annotations of the client Service.
   annotations: {}
-  # -- Fixed address in the cluster, or `None`; empty: chosen by the cluster.
+  # -- Static cluster IP, or `None`. If empty, Kubernetes assigns one.
   clusterIP: ""
-  # -- `ClientIP`: a client stays with one pod; empty: each connection may go to another.
+  # -- Set to `ClientIP` to route all connections of a client to the same pod.
   sessionAffinity: ""
-  # -- Protocol for meshes and gateways; empty: `https` with TLS, but for a LoadBalancer, which may probe by it.
+  # -- Application protocol, for service meshes and gateways. Defaults to `https` with TLS, except on a LoadBalancer,
+  # whose health probe may depend on it.
   appProtocol: ""
-  # -- More ports, for `extraContainers`: `[{name: metrics, port: 9100, targetPort: 9100}]`.
+  # -- Additional ports, for `extraContainers`: `[{name: metrics, port: 9100, targetPort: 9100}]`.
   extraPorts: []
-  # -- `Cluster` or `Local`, where the type has it; empty: the cluster's default.
+  # -- `Cluster` or `Local`, for a NodePort or LoadBalancer. Empty selects the Kubernetes default.
   externalTrafficPolicy: ""
-  # -- Who may reach a LoadBalancer, as CIDRs.
+  # -- CIDRs that may connect to a LoadBalancer.
   loadBalancerSourceRanges: []
   # -- Class of a LoadBalancer.
   loadBalancerClass: ""
-  # -- Address of a LoadBalancer, where the provider lets you choose.
+  # -- Address of a LoadBalancer, if the provider lets you choose one.
   loadBalancerIP: ""
-  # -- `SingleStack`, `PreferDualStack`, `RequireDualStack`; empty: the cluster's default. For all Services.
+  # -- IP family policy of all Services: `SingleStack`, `PreferDualStack` or `RequireDualStack`. Empty selects the
+  # Kubernetes default.
   ipFamilyPolicy: ""
-  # -- IP families in order, for all Services.
+  # -- IP families of all Services, in order of preference.
   ipFamilies: []
 
 leaderService:
-  # -- Whether to make a Service that leads to the leader alone, which saves a hop for writes. The pods label themselves: a Role may
-  # `patch` the namespace's pods.
+  # -- Create a Service that routes only to the leader, which saves writes one hop. The pods label themselves, so they
+  # get a Role that can `patch` all pods in the namespace.
   enabled: false
-  # -- Type of that Service. It takes the other values of `service` too, but for the IP families.
+  # -- Type of the leader Service. This section also accepts the other keys of `service`, except the IP families.
   type: ClusterIP
-  # -- Labels of that Service.
+  # -- Labels of the leader Service.
   labels: {}
-  # -- Annotations of that Service.
+  # -- Annotations of the leader Service.
   annotations: {}
 
 dnsService:
-  # -- Whether to make a Service that answers DNS questions for registered services, on port 53 over UDP and TCP. DNS servers of the
-  # cluster can forward the domain `consul` to it.
+  # -- Create a Service for DNS-based service discovery on UDP and TCP port 53. The cluster's DNS servers can forward
+  # the `consul` domain to it.
   enabled: false
-  # -- A fixed address, to be named in their configuration. Empty: the cluster chooses one.
+  # -- Static cluster IP to use in the forwarding configuration. If empty, Kubernetes assigns one.
   clusterIP: ""
-  # -- Labels of that Service.
+  # -- Labels of the DNS Service.
   labels: {}
-  # -- Annotations of that Service.
+  # -- Annotations of the DNS Service.
   annotations: {}
 
 syncServices:
-  # -- Whether to copy the namespace's Services with the annotation `consul.hashicorp.com/service-sync: "true"` into the registry, so that
-  # programs outside the cluster find them. A Role may `list` Services and EndpointSlices.
+  # -- Sync the namespace's Services that have the annotation `consul.hashicorp.com/service-sync: "true"` into the
+  # catalog, so that clients outside Kubernetes can discover them. The pods get a Role that can `list` Services and
+  # EndpointSlices.
   enabled: false
 
 headlessService:
   # -- Labels of the headless Service.
   labels: {}
-  # -- Annotations of the headless Service, by which the pods find each other.
+  # -- Annotations of the headless Service, through which the pods discover each other.
   annotations: {}
 
 networkPolicy:
-  # -- Whether to make a NetworkPolicy: the peer port only for the pods themselves, DNS over UDP and TCP.
+  # -- Create a NetworkPolicy that restricts the peer port to the kvnode pods, and their egress to each other, DNS and
+  # the API server.
   enabled: true
-  # -- Who may use the HTTP port, as NetworkPolicy peers; empty: everybody. Without access rules (acl.enabled), name
-  # your clients here. Pods of the same release always may.
+  # -- NetworkPolicy peers that may connect to the HTTP port. Empty allows all. Without ACLs (`acl.enabled`), list your
+  # clients here. Pods of the same release are always allowed.
   allowHttpFrom: []
-  # -- Ports of DNS servers. OpenShift's listen on 5353.
+  # -- Ports of the cluster's DNS servers. OpenShift uses 5353.
   dnsPorts: [53]
   # -- Ports of the API server, for `membership.automaticRemoval`, `leaderService`, `syncServices` and `acl.kubernetes`.
   apiServerPorts: [443, 6443]
-  # -- More ingress rules.
+  # -- Additional ingress rules.
   extraIngress: []
-  # -- More egress rules.
+  # -- Additional egress rules.
   extraEgress: []
 
 ingress:
-  # -- Whether to make an Ingress.
+  # -- Create an Ingress.
   enabled: false
   # -- Class of the Ingress.
   className: ""
@@ -443,11 +461,11 @@ ingress:
   annotations: {}
   # -- Hosts: `[kv.example]`, or `[{host: kv.example, paths: [{path: /, pathType: Prefix}]}]`.
   hosts: []
-  # -- TLS of the Ingress: `[{secretName: kv-tls, hosts: [kv.example]}]`.
+  # -- TLS configuration of the Ingress: `[{secretName: kv-tls, hosts: [kv.example]}]`.
   tls: []
 
 httpRoute:
-  # -- Whether to make a Gateway API HTTPRoute.
+  # -- Create a Gateway API HTTPRoute.
   enabled: false
   # -- Gateways: `[{name: gateway, namespace: infra}]`.
   parentRefs: []
@@ -455,56 +473,57 @@ httpRoute:
   hostnames: []
   # -- Annotations of the HTTPRoute.
   annotations: {}
-  # -- Filters of its one rule.
+  # -- Filters of the HTTPRoute's only rule.
   filters: []
 
 openshift:
-  # -- Whether this is OpenShift: user and group come from the namespace's range, and DNS listens on 5353.
+  # -- Adapt to OpenShift: take the user and group from the namespace's range, and allow DNS on port 5353.
   enabled: false
   route:
-    # -- Whether to make a Route. With TLS in the pods it passes it through, else the router ends it.
+    # -- Create a Route. It uses TLS passthrough if the pods serve HTTPS, and terminates TLS otherwise.
     enabled: false
-    # -- Its host; empty: made by OpenShift.
+    # -- Host of the Route. If empty, OpenShift generates one.
     host: ""
-    # -- Its annotations.
+    # -- Annotations of the Route.
     annotations: {}
 
 # ## Availability
 
 podDisruptionBudget:
-  # -- Whether to make a PodDisruptionBudget.
+  # -- Create a PodDisruptionBudget.
   enabled: true
-  # -- Pods that a drain may take at a time: a number from 1, or a percentage from 1%. Never 0: it would block every drain.
-  # More than 1 may cost the quorum.
+  # -- Number or percentage of pods that may be unavailable during a drain. 0 is rejected because it would block every
+  # drain. More than 1 can cause a loss of quorum.
   maxUnavailable: 1
-  # -- `IfHealthyBudget`: a pod that is not ready can be drained only while enough others are. `AlwaysAllow`: always, which may
-  # take a voter that the quorum still needs. Empty: the cluster's default.
+  # -- `IfHealthyBudget` evicts an unready pod only while enough other pods are ready. `AlwaysAllow` can evict a voter
+  # that the quorum still needs. Empty selects the Kubernetes default.
   unhealthyPodEvictionPolicy: IfHealthyBudget
 
 spread:
-  # -- Pods on different hosts: `soft` if possible, `hard` or not at all, `off` for no rule.
+  # -- Schedule pods on different hosts: `soft` (preferred), `hard` (required) or `off`.
   hosts: soft
-  # -- Pods over zones: `soft` evenly if possible, `hard` or not at all, `off` for no rule.
+  # -- Spread pods evenly across zones: `soft` (preferred), `hard` (required) or `off`.
   zones: soft
 
 updateStrategy:
-  # -- `RollingUpdate`: one pod after another, the highest first, each ready before the next. `OnDelete`: when you delete them.
+  # -- `RollingUpdate` replaces one pod at a time, highest ordinal first, and waits for each to be ready. `OnDelete`
+  # updates a pod only when you delete it.
   type: RollingUpdate
-  # -- Only pods from this ordinal on are updated.
+  # -- Update only the pods with at least this ordinal.
   partition: 0
 
-# -- How long a pod must have been ready before a rollout goes on to the next, s. Keeps a rollout from being
-# faster than followers catch up.
+# -- Seconds that a pod must be ready before a rollout continues. This gives followers time to catch up.
 minReadySeconds: 5
 
-# -- Old revisions to keep.
+# -- Number of old StatefulSet revisions to retain.
 revisionHistoryLimit: 10
 
-# -- How long a pod may take to stop, s. The agent needs at most `shutdown_s` (20) of it after `preStopSeconds`, and up to 30 more: `majority_wait_s`
-# while another pod is down (shorter where there is no room for it), or `removal_timeout_s` when it is scaled away.
+# -- Time limit for graceful shutdown in seconds. It must cover `preStopSeconds`, `shutdown_s` (20) and up to 30 more
+# seconds: `removal_timeout_s` when the pod is scaled down, or `majority_wait_s` while another pod is down. The chart
+# shortens `majority_wait_s` to fit.
 terminationGracePeriodSeconds: 60
 
-# -- Wait before SIGTERM, s, until the Service's endpoints no longer name the pod; 0: none.
+# -- Seconds to wait before SIGTERM, so that the pod leaves the Service's endpoints first. 0 disables the wait.
 preStopSeconds: 3
 
 # -- PriorityClass of the pods.
@@ -513,32 +532,34 @@ priorityClassName: ""
 # ## Probes
 
 probes:
-  # What is asked is fixed: /health/startup, /health/live and /health/ready.
+  # The probe paths are fixed: /health/startup, /health/live and /health/ready.
   startup:
-    # -- Between two asks, s.
+    # -- Probe interval in seconds.
     periodSeconds: 2
-    # -- For one answer, s.
+    # -- Probe timeout in seconds.
     timeoutSeconds: 3
-    # -- Asks until the pod is started again: replay of a long log may take ten minutes.
+    # -- Failures before the container is restarted. The default allows ten minutes to replay a long log.
     failureThreshold: 300
   liveness:
-    # -- Between two asks, s.
+    # -- Probe interval in seconds.
     periodSeconds: 10
-    # -- For one answer, s.
+    # -- Probe timeout in seconds.
     timeoutSeconds: 5
-    # -- Failures until the pod is started again. It only asks whether the loop turns: nothing about quorum or disk.
+    # -- Failures before the container is restarted. The probe checks only that the event loop responds, not the quorum
+    # or the disk.
     failureThreshold: 6
   readiness:
-    # -- Between two asks, s.
+    # -- Probe interval in seconds.
     periodSeconds: 5
-    # -- For one answer, s.
+    # -- Probe timeout in seconds.
     timeoutSeconds: 3
-    # -- Failures until the client Service leaves the pod out.
+    # -- Failures before the pod is removed from the client Service.
     failureThreshold: 2
 
 # ## Pods
 
-# -- Resources of the node. No limit on CPU: throttling delays heartbeats, and the cluster elects for nothing.
+# -- Resources of the kvnode container. There is no CPU limit, because throttling delays heartbeats and causes needless
+# leader elections.
 resources:
   requests:
     cpu: 100m
@@ -546,7 +567,7 @@ resources:
   limits:
     memory: 1Gi
 
-# -- Security context of the pods: what the "restricted" standard asks for.
+# -- Security context of the pods. The default meets the "restricted" Pod Security Standard.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001
@@ -564,11 +585,12 @@ securityContext:
     drop: [ALL]
 
 serviceAccount:
-  # -- Whether to make a ServiceAccount. Its token is not mounted; pods that ask the API server get one of their own that expires.
+  # -- Create a ServiceAccount. Its token is not mounted automatically; pods that call the API server get a short-lived
+  # projected token.
   create: true
-  # -- Its name; empty: the release's.
+  # -- Name of the ServiceAccount. Defaults to the release's full name, or to `default` if `create` is false.
   name: ""
-  # -- Its annotations.
+  # -- Annotations of the ServiceAccount.
   annotations: {}
 
 # -- Annotations of the pods.
@@ -583,11 +605,12 @@ nodeSelector: {}
 # -- Tolerations.
 tolerations: []
 
-# -- Affinity, besides what `spread` makes. A required `podAntiAffinity` of your own replaces that of `spread.hosts: hard`.
+# -- Affinity, in addition to the rules from `spread`. A required `podAntiAffinity` here replaces the one from
+# `spread.hosts: hard`.
 affinity: {}
 
-# -- Topology spread constraints, besides those of `spread`; one for the same `topologyKey` replaces it. Without a
-# `labelSelector`: this StatefulSet's pods.
+# -- Additional topology spread constraints. Each replaces the constraint from `spread` with the same `topologyKey`.
+# `labelSelector` defaults to the StatefulSet's pods.
 topologySpreadConstraints: []
 
 # -- Scheduler of the pods.
@@ -605,103 +628,103 @@ dnsConfig: {}
 # -- Host aliases of the pods.
 hostAliases: []
 
-# ## More of everything (templates are evaluated in these)
+# ## Extras (evaluated as templates)
 
-# An entry with the name (or `mountPath`) of one of the chart's own replaces it.
+# An entry replaces the chart's own entry with the same name (or `mountPath`).
 
-# -- Environment: `[{name: KVNODE_LOG_LEVEL, value: debug}]`. Wins over `settings`.
+# -- Additional environment variables: `[{name: KVNODE_LOG_LEVEL, value: debug}]`. They take precedence over `settings`.
 extraEnv: []
 
-# -- Environment from ConfigMaps and Secrets.
+# -- ConfigMaps and Secrets that supply environment variables.
 extraEnvFrom: []
 
-# -- Volumes.
+# -- Additional volumes.
 extraVolumes: []
 
-# -- Mounts in the node's container.
+# -- Additional volume mounts of the kvnode container.
 extraVolumeMounts: []
 
-# -- More claim templates for the voters. Like all of them they cannot be changed later.
+# -- Additional claim templates for the voters. Claim templates are immutable.
 extraVolumeClaimTemplates: []
 
-# -- Containers that run before the node.
+# -- Init containers.
 initContainers: []
 
-# -- Containers beside the node.
+# -- Sidecar containers.
 extraContainers: []
 
-# -- Whole objects, as maps or as text.
+# -- Additional Kubernetes objects, as maps or strings.
 extraObjects: []
 
-# ## Monitoring (these need the Prometheus Operator; but for the dashboard)
+# ## Monitoring (all but the dashboard require the Prometheus Operator)
 
 metrics:
   serviceMonitor:
-    # -- Whether to make a ServiceMonitor.
+    # -- Create a ServiceMonitor.
     enabled: false
-    # -- Between two scrapes; empty: Prometheus' default.
+    # -- Scrape interval. Empty selects the Prometheus default.
     interval: ""
-    # -- For one scrape; empty: Prometheus' default.
+    # -- Scrape timeout. Empty selects the Prometheus default.
     scrapeTimeout: ""
-    # -- Labels by which your Prometheus selects it.
+    # -- Labels that your Prometheus uses to select the ServiceMonitor.
     labels: {}
     # -- Annotations of the ServiceMonitor.
     annotations: {}
-    # -- Namespace to make it in; empty: the release's. The Secrets of `tls` and `acl` must be there as well.
+    # -- Namespace of the ServiceMonitor. Defaults to the release's. The `tls` and `acl` Secrets must also exist there.
     namespace: ""
-    # -- Whether labels of the samples win over those of the target.
+    # -- Give the labels of samples precedence over those of the target.
     honorLabels: false
     # -- Relabelings of targets.
     relabelings: []
     # -- Relabelings of samples.
     metricRelabelings: []
   podMonitor:
-    # -- Whether to make a PodMonitor; not together with the ServiceMonitor.
+    # -- Create a PodMonitor. Cannot be combined with the ServiceMonitor.
     enabled: false
-    # -- Between two scrapes; empty: Prometheus' default.
+    # -- Scrape interval. Empty selects the Prometheus default.
     interval: ""
-    # -- For one scrape; empty: Prometheus' default.
+    # -- Scrape timeout. Empty selects the Prometheus default.
     scrapeTimeout: ""
-    # -- Labels by which your Prometheus selects it.
+    # -- Labels that your Prometheus uses to select the PodMonitor.
     labels: {}
     # -- Annotations of the PodMonitor.
     annotations: {}
-    # -- Namespace to make it in; empty: the release's. The Secrets of `tls` and `acl` must be there as well.
+    # -- Namespace of the PodMonitor. Defaults to the release's. The `tls` and `acl` Secrets must also exist there.
     namespace: ""
-    # -- Whether labels of the samples win over those of the target.
+    # -- Give the labels of samples precedence over those of the target.
     honorLabels: false
     # -- Relabelings of targets.
     relabelings: []
     # -- Relabelings of samples.
     metricRelabelings: []
   prometheusRule:
-    # -- Whether to make a PrometheusRule with alerts.
+    # -- Create a PrometheusRule with the chart's alerts.
     enabled: false
-    # -- Labels by which your Prometheus selects it.
+    # -- Labels that your Prometheus uses to select the PrometheusRule.
     labels: {}
-    # -- Labels of every alert.
+    # -- Labels added to every alert.
     alertLabels: {}
-    # -- Alerts to leave out, by name.
+    # -- Names of alerts to disable.
     disabled: []
-    # -- Alert when a volume has fewer bytes free.
+    # -- Alert when a volume has fewer free bytes than this.
     volumeFreeBytes: 134217728
-    # -- Alert when 99 of 100 requests take up to more than this, s.
+    # -- Alert when the 99th percentile of request latency exceeds this many seconds.
     latencySeconds: 1
     # -- Alert when the last successful backup is older than this many seconds.
     backupMaxAgeSeconds: 93600
-    # -- More rules.
+    # -- Additional rules.
     extraRules: []
   dashboard:
-    # -- Whether to make a ConfigMap with a Grafana dashboard.
+    # -- Create a ConfigMap with a Grafana dashboard.
     enabled: false
-    # -- Labels by which Grafana's sidecar finds it.
+    # -- Labels that Grafana's sidecar uses to find the ConfigMap.
     labels:
       grafana_dashboard: "1"
-    # -- Annotations, such as the sidecar's folder.
+    # -- Annotations of the ConfigMap, such as the Grafana folder.
     annotations: {}
 
 # ## Test
 
 tests:
-  # -- Whether `helm test` has a pod to run: write, read from every pod, hand leadership over, read again.
+  # -- Provide a `helm test` pod that writes a key, reads it from every pod, transfers leadership and reads it again.
   enabled: true

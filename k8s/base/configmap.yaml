@@ -1,7 +1,7 @@
-# Which pods found the cluster when all volumes are empty, and how many they must be. kvnode-0 reads
-# kvnode-0.toml at its start and so on; a pod without a file here, such as one that `kubectl scale` adds, can only join.
-# The StatefulSet does not mention the number: changing it restarts nobody, and a node that holds data
-# does not look at it. An overlay that changes `replicas` before the first start changes this too.
+# Lists the pods that bootstrap the cluster when all volumes are empty, and how many nodes they wait for. Pod kvnode-0
+# reads kvnode-0.toml on startup. A pod without a file, such as one added by `kubectl scale`, can only join. Changing
+# the number restarts no pods, and nodes that have data ignore it. An overlay that changes `replicas` before the first
+# start must update this too.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,5 +1,5 @@
-# Three kvnode nodes: what `helm template kvnode helm/kvnode` gives with its defaults, by hand and with the reasons.
-# A test holds the two against each other. Use an overlay, or this: kubectl apply -k k8s/base
+# A three-node cluster. A test checks that it matches `helm template kvnode helm/kvnode` with default values. Use an
+# overlay, or apply it directly: kubectl apply -k k8s/base
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -16,7 +16,7 @@ labels:
       app.kubernetes.io/name: kvnode
       app.kubernetes.io/instance: kvnode
 images:
-  # There is no public image yet: build it from the Dockerfile, push it, and name it here or in an overlay.
+  # There is no public image yet. Build one from the Dockerfile, push it, and set its name here or in an overlay.
   - name: kvnode
     newName: kvnode
     newTag: 0.3.0-dev

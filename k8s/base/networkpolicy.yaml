@@ -12,7 +12,7 @@ spec:
       app.kubernetes.io/component: server
   policyTypes: [Ingress, Egress]
   ingress:
-    # Raft: among the pods, nobody else.
+    # Only kvnode pods may connect to the Raft port.
     - from:
         - podSelector:
             matchLabels:
@@ -22,7 +22,7 @@ spec:
       ports:
         - port: 8300
           protocol: TCP
-    # HTTP: everybody. Without access rules (acl_enabled) an overlay should name the clients in a `from`.
+    # The HTTP port is open to all clients. Without ACLs (acl_enabled), restrict it with `from` in an overlay.
     - ports:
         - port: 8500
           protocol: TCP
@@ -38,14 +38,14 @@ spec:
           protocol: TCP
         - port: 8500
           protocol: TCP
-    # DNS, wherever it is (in a pod, on the node, outside). TCP too: answers for a dozen pods do not fit into
-    # one datagram.
+    # DNS servers can run in a pod, on the host or outside the cluster. TCP is needed because the response for a dozen
+    # pods does not fit in one datagram.
     - ports:
         - port: 53
           protocol: UDP
         - port: 53
           protocol: TCP
-    # The API server has an address that no selector finds.
+    # No selector can match the API server's address.
     - ports:
         - port: 443
           protocol: TCP

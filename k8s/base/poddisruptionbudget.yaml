@@ -1,4 +1,4 @@
-# A drain takes one pod, and the next only when that one is ready again: two of three are a quorum.
+# Drains evict one pod at a time and wait for it to be ready again, because the quorum needs two of the three.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/component: server
 spec:
   maxUnavailable: 1
-  # A pod that is not ready may still be a voter that the quorum needs.
+  # An unready pod may still be a voter that the quorum needs.
   unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels:

@@ -1,4 +1,4 @@
-# How many pods there are to be: nothing else tells a pod that is scaled away from one that restarts.
+# A pod needs spec.replicas to distinguish a scale-down from a restart.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -24,5 +24,5 @@ roleRef:
 subjects:
   - kind: ServiceAccount
     name: kvnode
-    # kustomize puts the namespace of an overlay here.
+    # kustomize replaces this with an overlay's namespace.
     namespace: default

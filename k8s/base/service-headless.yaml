@@ -1,4 +1,4 @@
-# How the pods find each other: SRV records _raft._tcp.kvnode-headless… and a name for each pod.
+# For peer discovery: provides the SRV records _raft._tcp.kvnode-headless… and a DNS name for each pod.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,14 +7,14 @@ metadata:
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
-  # Before any of them is ready: readiness needs a leader, a leader needs peers.
+  # Pods must discover each other before they are ready, because readiness requires an elected leader.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/component: server
   ports:
-    # The name is part of what is looked up.
+    # SRV lookups use this port name.
     - name: raft
       port: 8300
       targetPort: raft

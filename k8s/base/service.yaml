@@ -1,4 +1,4 @@
-# For clients: ready pods only. Any of them takes any request.
+# The client Service routes to ready pods. Any pod can serve any request.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,5 +1,5 @@
-# An account of its own, so that nobody gives rights to "default" and thereby to kvnode. Its token is not
-# mounted: the pods get one of their own that expires.
+# A dedicated account, so that kvnode does not inherit permissions granted to "default". Its token is not mounted
+# automatically; the pods get a short-lived projected token.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

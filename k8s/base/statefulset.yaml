@@ -7,17 +7,17 @@ metadata:
 spec:
   serviceName: kvnode-headless
   replicas: 3
-  # All at once: a quorum needs most of them, so that waiting for the first to be ready would wait forever.
-  # A broken rollout also heals by itself when it is rolled back.
+  # Start all pods together. Readiness requires a quorum, so waiting for the first pod would block forever. This also
+  # lets a rollback repair a failed rollout.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
       partition: 0
-  # Without it three pods are restarted in ten seconds, faster than a follower catches up.
+  # Otherwise a rollout restarts three pods in ten seconds, faster than a follower can catch up.
   minReadySeconds: 5
   revisionHistoryLimit: 10
-  # The data outlive the StatefulSet and a scale-down; delete the claims by hand when you mean it.
+  # Keep the data after a scale-down or deletion of the StatefulSet. Delete the claims manually.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -35,10 +35,10 @@ spec:
     spec:
       serviceAccountName: kvnode
       automountServiceAccountToken: false
-      # The Service that is called kvnode would give every pod KVNODE_PORT and more.
+      # Otherwise the Service named kvnode would inject KVNODE_PORT and similar variables into every pod.
       enableServiceLinks: false
-      # 3 s for preStop, up to 20 s to hand over and finish (shutdown_s), 30 s to wait while another pod is down
-      # (majority_wait_s) or to be removed when scaled away (removal_timeout_s), and room.
+      # 3 s for preStop, up to 20 s for graceful shutdown (shutdown_s), 30 s to wait for another pod that is down
+      # (majority_wait_s) or for removal after a scale-down (removal_timeout_s), and a margin.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -48,7 +48,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # Soft, so that a single-node cluster works; the production overlay is strict.
+      # Only preferred, so that a single-host cluster works. The production overlay makes it required.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -73,7 +73,7 @@ spec:
           args:
             - agent
             - --node-name=$(POD_NAME)
-            # A name, looked up at each dial: the pod's address changes with every restart.
+            # Advertise a DNS name, resolved on every connection, because the pod's IP changes when it is recreated.
             - --advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
             - --join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
             - --data-dir=/data
@@ -82,9 +82,9 @@ spec:
             - --http-port=8500
             - --peer-port=8300
             - --config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml
-            # Whether this pod is scaled away, and not only restarted, is known to the API server alone.
+            # Only the API server knows whether this pod is being scaled down or just restarted.
             - --kubernetes-statefulset=kvnode
-            # While another pod is down this one is still needed; the grace period has room for it.
+            # Delay shutdown while another pod is down and the quorum needs this one. The grace period covers it.
             - --majority-wait-s=30
           env:
             - name: POD_NAME
@@ -95,7 +95,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-          # A node that cannot start says why, and what to do, in its last line: so `kubectl describe pod` shows it.
+          # If the node cannot start, its last log line gives the cause and the fix. This shows it in `kubectl describe
+          # pod`.
           terminationMessagePolicy: FallbackToLogsOnError
           ports:
             - name: http
@@ -104,7 +105,7 @@ spec:
             - name: raft
               containerPort: 8300
               protocol: TCP
-          # Ten minutes for the replay of a long log.
+          # Allow ten minutes to replay a long log.
           startupProbe:
             httpGet:
               path: /health/startup
@@ -112,7 +113,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 300
-          # Only whether the loop turns. A restart brings back neither a quorum nor a disk.
+          # Checks only that the event loop responds. A restart would not restore a quorum or repair a disk.
           livenessProbe:
             httpGet:
               path: /health/live
@@ -120,7 +121,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Caught up, and a leader known or lost only a moment ago: an election must not empty the Service.
+          # Ready means caught up, with a known or only recently lost leader, so an election does not empty the Service.
           readinessProbe:
             httpGet:
               path: /health/ready
@@ -130,11 +131,11 @@ spec:
             failureThreshold: 2
           lifecycle:
             preStop:
-              # Endpoints are updated while the pod is being stopped; a request that still comes meanwhile is answered. Not
-              # the `sleep` action, which Kubernetes has only since 1.30.
+              # Keep serving requests until the pod has left the Service's endpoints. The built-in `sleep` action would
+              # require Kubernetes 1.30.
               exec:
                 command: [sleep, "3"]
-          # No limit on CPU: throttling delays heartbeats, and the cluster elects for nothing.
+          # No CPU limit, because throttling delays heartbeats and causes needless leader elections.
           resources:
             requests:
               cpu: 100m
@@ -159,7 +160,7 @@ spec:
         - name: bootstrap
           configMap:
             name: kvnode-bootstrap
-        # A token of its own that Kubernetes renews, instead of the account's.
+        # A short-lived service account token that the kubelet rotates.
         - name: api-access
           projected:
             sources:

@@ -7,7 +7,7 @@ metadata:
 spec:
   parallelism: 1
   completions: 1
-  # A load that failed is not simply asked again: look at why.
+  # Do not retry a failed run, so that the failure is investigated.
   backoffLimit: 0
   ttlSecondsAfterFinished: 86400
   template:
@@ -24,7 +24,7 @@ spec:
         runAsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
-      # Beside a node it would take the processor from what it measures.
+      # Avoid the hosts of kvnode pods, where the load generator would compete with them for CPU.
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -45,9 +45,9 @@ spec:
             - --mix=put=20,get=80
             - --connections=32
             - --duration=60
-            # Keys of its own, should several run at once.
+            # Each pod uses its own keys, so several can run in parallel.
             - --prefix=load-test/$(POD_NAME)/
-            # Every acknowledged write is read back: delete a pod meanwhile and see.
+            # Read back every acknowledged write. Delete a pod during the run to test failover.
             - --verify
             - --output=json
           env:

@@ -1,5 +1,5 @@
-# A load from inside the cluster: kubectl apply -k k8s/load-test, then kubectl logs -f job/kvnode-load-test.
-# The last line of the log is the result as JSON. More load than one client makes: raise `parallelism`.
+# Generates load inside the cluster: kubectl apply -k k8s/load-test, then kubectl logs -f job/kvnode-load-test. The last
+# log line is the result as JSON. For more load than one client can generate, raise `parallelism`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -283,7 +283,7 @@ def test_backup_and_restore_jobs_of_the_chart(
     environment["PATH"] = f"{tmp_path}:{environment['PATH']}"
     said = job("restore.sh")
     assert said.count("Restored snapshot") == 1
-    assert "restored already, from jobs" in said
+    assert "already restored from jobs" in said
     for key, value in (("s3/jobs", "kept"), ("s3/later", "1")):
         get = ["kv", "get", "--http-addr", environment["KVNODE_HTTP_ADDR"], key]
         assert CliRunner().invoke(app, get).stdout.strip() == value

@@ -1,7 +1,7 @@
-"""What the API server refuses although its schemas allow it: its validation rules for rendered objects.
+"""The API server's validation rules that its schemas do not express.
 
-Written after Kubernetes' own validation (``pkg/apis/*/validation``): names, labels, quantities, ports, fields
-that exclude each other, and entries that a list may have only once, which server-side apply refuses.
+Modeled on Kubernetes' ``pkg/apis/*/validation``. The rules cover names, labels, quantities, ports,
+mutually exclusive fields, and duplicate list entries, which server-side apply rejects.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ FACTORS = {"n": 1e-9, "u": 1e-6, "m": 1e-3, "k": 1e3} | {
 
 NAMES = {"Service": SERVICE_NAME, "Job": DNS_LABEL, "Pod": DNS_LABEL}
 NAME_LENGTHS = {"StatefulSet": 52, "CronJob": 52}
-"""The name and eleven characters more become a label of the pods, or the name of a Job."""
+"""Kubernetes adds 11 characters to these names to form a pod label or a Job name."""
 ONCE = {
     "env": ("name",),
     "volumes": ("name",),
@@ -46,13 +46,13 @@ ONCE = {
     "hostAliases": ("ip",),
     "parentRefs": ("name", "namespace", "sectionName"),
 }
-"""Lists whose entries are told apart by these fields."""
+"""The fields that must be unique among the entries of each list."""
 
 Problems = Iterator[str]
 
 
 def problems(objects: Sequence[Object]) -> list[str]:
-    """Return what the API server would say, each with its object."""
+    """Return the validation errors, each prefixed with its object."""
     found = []
     for o in objects:
         name = f"{o['kind']}/{o['metadata']['name']}"
@@ -62,11 +62,11 @@ def problems(objects: Sequence[Object]) -> list[str]:
     names = Counter(
         (o["kind"], o["metadata"].get("namespace"), o["metadata"]["name"]) for o in objects
     )
-    return found + [f"{key} is there {times} times" for key, times in names.items() if times > 1]
+    return found + [f"{key} occurs {times} times" for key, times in names.items() if times > 1]
 
 
 def amount(quantity: Any) -> float:
-    """Return a quantity as a number; NaN: it is none."""
+    """Convert a quantity to a number, or to NaN if it is invalid."""
     found = QUANTITY.fullmatch(str(quantity))
     if found is None:
         return float("nan")
@@ -89,7 +89,7 @@ def _metadata(o: Object) -> Problems:
 
 
 def _everywhere(value: Any, at: str) -> Problems:
-    """Rules for fields that mean the same wherever they stand."""
+    """Recursively check the fields that have the same meaning in any object."""
     if isinstance(value, list):
         key = at.rpartition(".")[2]
         if key in ONCE:
@@ -107,9 +107,9 @@ def _everywhere(value: Any, at: str) -> Problems:
             yield from (f"{here}: key {name!r}" for name in inner if not KEY.fullmatch(name))
             for name, text in inner.items():
                 if not isinstance(text, str):
-                    yield f"{here}.{name}: {text!r} is no text"
+                    yield f"{here}.{name}: {text!r} is not a string"
                 elif key != "annotations" and not LABEL_VALUE.fullmatch(text):
-                    yield f"{here}.{name}: {text!r} is no label"
+                    yield f"{here}.{name}: {text!r} is not a valid label"
         elif key in {"requests", "limits"} and isinstance(inner, dict):
             yield from (f"{here}.{n}: {q!r}" for n, q in inner.items() if not amount(q) >= 0)
         else:
@@ -133,7 +133,7 @@ def _pod(spec: Object) -> Problems:
             if not VARIABLE.fullmatch(variable["name"]):
                 yield f"{where}: variable {variable['name']!r}"
             if not isinstance(variable.get("value", ""), str):
-                yield f"{where}: {variable['name']} is no text"
+                yield f"{where}: {variable['name']} is not a string"
             if "value" in variable and "valueFrom" in variable:
                 yield f"{where}: {variable['name']} has two values"
         ports = [(p["containerPort"], p.get("protocol", "TCP")) for p in container.get("ports", [])]
@@ -145,7 +145,7 @@ def _pod(spec: Object) -> Problems:
 
 
 def _mounts(o: Object) -> Problems:
-    """Every mount needs its volume, or a claim template."""
+    """Check that every mount refers to a volume or a claim template."""
     spec = o["spec"]["template"]["spec"]
     there = {volume["name"] for volume in spec.get("volumes") or []}
     there |= {claim["metadata"]["name"] for claim in o["spec"].get("volumeClaimTemplates") or []}
@@ -176,7 +176,7 @@ def _service(o: Object) -> Problems:
     spec = o["spec"]
     kind, ports = spec.get("type", "ClusterIP"), spec["ports"]
     for key in ("name", "port", "nodePort"):
-        # UDP and TCP have numbers of their own.
+        # UDP and TCP may use the same port number.
         protocols = [port.get("protocol", "TCP") if key != "name" else "" for port in ports]
         pairs = zip(ports, protocols, strict=True)
         given = Counter((port[key], protocol) for port, protocol in pairs if key in port)

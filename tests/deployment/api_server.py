@@ -1,8 +1,8 @@
-"""A stand-in for Kubernetes' API server: the real paths, tokens, TLS and errors of what kvnode asks.
+"""A fake Kubernetes API server with the paths, tokens, TLS and errors that kvnode depends on.
 
-It knows StatefulSets, pods, Secrets, Services and EndpointSlices, and bearer tokens with rights. It answers
-as the real one does: ``Status`` objects for 401, 403, 404, 409, 415 and 500, merge patches with resource
-versions, lists in pages. It can be slow, ill or down. ``requests`` remembers what was asked.
+It serves StatefulSets, pods, Secrets, Services and EndpointSlices, and authorizes bearer tokens. Like
+the real server, it returns ``Status`` objects for errors, applies merge patches with resource versions,
+and paginates lists. Tests can make it slow, failing or unavailable.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ ACCOUNT = f"system:serviceaccount:{NAMESPACE}:kvnode"
 
 
 def certificates(folder: Path, names: Sequence[str]) -> tuple[Path, Path, Path]:
-    """Make a CA and a certificate for these names and addresses: paths of the CA, certificate, key.
+    """Create a CA and a server certificate, and return the paths of the CA, certificate and key.
 
-    As plain ``openssl`` commands do it, and some providers of Kubernetes: without the CA's key usage. Python
-    from 3.13 on refuses that by itself; kubectl does not.
+    The CA has no key usage extension, as with plain ``openssl`` and some Kubernetes providers. Python
+    3.13 and later reject such a CA by default, but kubectl accepts it.
     """
     folder.mkdir(parents=True, exist_ok=True)
     ca, ca_key = folder / "ca.crt", folder / "ca.key"
@@ -62,14 +62,14 @@ def certificates(folder: Path, names: Sequence[str]) -> tuple[Path, Path, Path]:
 
 
 class ApiServer:
-    """``async with ApiServer(folder) as api: api.statefulset("kvnode", 3)``.
+    """The fake server: ``async with ApiServer(folder) as api: api.statefulset("kvnode", 3)``.
 
     Attributes:
-        objects: ``(resource, name)`` to object; ``statefulsets`` and ``pods`` of one namespace.
-        rights: Of each token: ``(verb, resource, name)``; an empty name means all of them.
-        fault: Answer everything with this status; 0: as it should be.
-        delay_s: Before each answer.
-        requests: ``(method, path)`` of all that came.
+        objects: The objects of the only namespace, by ``(resource, name)``.
+        rights: Each token's ``(verb, resource, name)`` permissions. An empty name matches all.
+        fault: If not 0, the status with which every request fails.
+        delay_s: Delay before each response.
+        requests: ``(method, path)`` of every request received.
     """
 
     def __init__(self, folder: Path, *, names: Sequence[str] = ("127.0.0.1", "localhost")) -> None:
@@ -93,7 +93,7 @@ class ApiServer:
         await self.stop()
 
     async def start(self, sock: socket.socket | None = None) -> None:
-        """Listen: on a socket of any namespace, or on a free port of loopback (the same one again)."""
+        """Listen on ``sock``, or on a free loopback port that is reused after a restart."""
         app = web.Application()
         base = "/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"
         app.router.add_get(base, self._get)
@@ -116,11 +116,12 @@ class ApiServer:
         await web.SockSite(self._runner, self._listening, ssl_context=context).start()
 
     async def stop(self) -> None:
-        """Be down. Idempotent."""
+        """Stop serving. Idempotent."""
         runner, self._runner = self._runner, None
         if runner is not None:
-            # asyncio forgets, unclosed, whom it accepted in the turn before its server closes
-            # (python/cpython#109564): take nobody more, and let those be received who were taken.
+            # asyncio leaks connections accepted in the event-loop iteration before a server closes
+            # (python/cpython#109564). Stop accepting first, and let pending connections finish their
+            # setup.
             asyncio.get_running_loop().remove_reader(self._listening)
             await asyncio.sleep(0)
             await runner.cleanup()
@@ -130,7 +131,7 @@ class ApiServer:
         return f"https://127.0.0.1:{self.port}"
 
     def account(self, name: str, *rights: tuple[str, str, str]) -> Path:
-        """Make a service account: its folder, as mounted into pods that use it."""
+        """Create a service account and return its credentials directory, as mounted in a pod."""
         place = self.folder / name
         place.mkdir(parents=True, exist_ok=True)
         (place / "ca.crt").write_bytes(self.ca.read_bytes())
@@ -140,7 +141,7 @@ class ApiServer:
         return place
 
     def statefulset(self, name: str, replicas: int | None, **spec: Any) -> None:
-        """Make or change one."""
+        """Create or replace a StatefulSet."""
         self.version += 1
         self.objects["statefulsets", name] = {
             "apiVersion": "apps/v1",
@@ -154,7 +155,7 @@ class ApiServer:
         }  # fmt: skip
 
     def pod(self, name: str) -> None:
-        """Make one."""
+        """Create a pod."""
         self.version += 1
         self.objects["pods", name] = {
             "apiVersion": "v1",
@@ -168,17 +169,17 @@ class ApiServer:
     def labels(self, pod: str) -> dict[str, str]:
         return dict(self.objects["pods", pod]["metadata"]["labels"])
 
-    # -- answers ------------------------------------------------------------------------------------
+    # -- request handlers ---------------------------------------------------------------------------
 
     async def _get(self, request: web.Request) -> web.Response:
-        refusal, found = await self._admit(request, "get")
-        return refusal or web.json_response(found)
+        denial, found = await self._admit(request, "get")
+        return denial or web.json_response(found)
 
     async def _list(self, request: web.Request) -> web.Response:
-        """In pages of one object, whatever limit is asked for."""
-        refusal, _ = await self._admit(request, "list")
-        if refusal is not None:
-            return refusal
+        """Return one object per page, regardless of the requested limit."""
+        denial, _ = await self._admit(request, "list")
+        if denial is not None:
+            return denial
         resource = request.path.rpartition("/")[2]
         names = sorted(name for kind, name in self.objects if kind == resource)
         at = int(request.query.get("continue", "0"))
@@ -187,9 +188,9 @@ class ApiServer:
         return web.json_response({"items": items, "metadata": {"continue": following}})
 
     async def _patch(self, request: web.Request) -> web.Response:
-        refusal, found = await self._admit(request, "patch")
-        if refusal is not None:
-            return refusal
+        denial, found = await self._admit(request, "patch")
+        if denial is not None:
+            return denial
         if request.content_type != MERGE_PATCH:
             return status(415, f"the body of the request was in an unknown format - {MERGE_PATCH}")
         try:
@@ -214,9 +215,9 @@ class ApiServer:
         return web.json_response(found)
 
     async def _post_secret(self, request: web.Request) -> web.Response:
-        refusal, _ = await self._admit(request, "create")
-        if refusal is not None:
-            return refusal
+        denial, _ = await self._admit(request, "create")
+        if denial is not None:
+            return denial
         made = json.loads(await request.text())
         name = made["metadata"]["name"]
         if ("secrets", name) in self.objects:
@@ -229,9 +230,9 @@ class ApiServer:
         return web.json_response(made, status=201)
 
     async def _patch_secret(self, request: web.Request) -> web.Response:
-        refusal, found = await self._admit(request, "patch")
-        if refusal is not None:
-            return refusal
+        denial, found = await self._admit(request, "patch")
+        if denial is not None:
+            return denial
         if request.content_type != MERGE_PATCH:
             return status(415, f"the body of the request was in an unknown format - {MERGE_PATCH}")
         patch = json.loads(await request.text())
@@ -246,7 +247,7 @@ class ApiServer:
         return web.json_response(found)
 
     def secret(self, name: str) -> dict[str, bytes]:
-        """What is in one."""
+        """Return the decoded data of a Secret."""
         data = self.objects["secrets", name]["data"]
         return {key: base64.b64decode(text) for key, text in data.items()}
 
@@ -257,12 +258,12 @@ class ApiServer:
     async def _admit(
         self, request: web.Request, verb: str
     ) -> tuple[web.Response | None, dict[str, Any]]:
-        """Who asks, and may they? In the order of the real one."""
+        """Authenticate, authorize and look up the object, in the same order as the real server."""
         self.requests.append((request.method, request.path))
         if self.delay_s:
             await asyncio.sleep(self.delay_s)
         if self.fault:
-            return status(self.fault, "it was told to fail"), {}
+            return status(self.fault, "injected failure"), {}
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
         rights = self.rights.get(token) if scheme == "Bearer" else None
         if rights is None:
@@ -286,7 +287,7 @@ class ApiServer:
 
 
 def status(code: int, message: str) -> web.Response:
-    """A ``Status`` object, as every failure is."""
+    """Return an error response with a ``Status`` object."""
     body = {
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": message,
         "reason": REASONS.get(code, "BadRequest"), "code": code,

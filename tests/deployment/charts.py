@@ -1,4 +1,4 @@
-"""Runs helm and kubectl, and looks at what they print."""
+"""Helpers that run helm and kubectl and parse their output."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ HELMS = (
     pytest.param("helm-3.17", marks=pytest.mark.slow),
     "helm-4",
 )
-"""The oldest and the newest that are supported; the plain run takes the newest."""
+"""The oldest and newest supported Helm versions. The quick test run uses only the newest."""
 KUBECTLS = (
     pytest.param("kubectl-1.32", marks=pytest.mark.slow),
     "kubectl-1.37",
 )
 KUBERNETES = ("1.27", "1.32", "1.37")
-"""The oldest that the chart says it supports, one between, the newest."""
+"""The oldest supported Kubernetes version, an intermediate one and the newest."""
 
 CRDS = (
     "monitoring.coreos.com/v1",
@@ -37,17 +37,17 @@ CRDS = (
     "cert-manager.io/v1",
     "route.openshift.io/v1",
 )
-"""APIs that not every cluster has; their objects have no schema here."""
+"""Optional APIs. No schemas are available here for their objects."""
 
 Object = dict[str, Any]
 COMPONENT = "app.kubernetes.io/component"
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 DUMPER = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-"""libyaml's where PyYAML has them: ten times as fast."""
+"""The libyaml loader and dumper are about ten times faster, if PyYAML has them."""
 
 
 def sampled(names: Iterable[str]) -> list[Any]:
-    """Parameters of which the quick run takes every sixth: helm takes long for each."""
+    """Return test parameters with all but every sixth marked slow, because helm is slow to run."""
     return [
         pytest.param(name, marks=pytest.mark.slow if number % 6 else ())
         for number, name in enumerate(names)
@@ -58,7 +58,7 @@ def tool(name: str) -> Path:
     """Return a program's path, or skip the test."""
     found = path_of(name)
     if found is None:
-        pytest.skip(f"{name} is not here; python scripts/fetch_tools.py fetches it")
+        pytest.skip(f"{name} is not installed; run python scripts/fetch_tools.py")
     return found
 
 
@@ -68,10 +68,10 @@ def run(
     return subprocess.run(
         [str(tool(name)), *arguments], input=input_text, capture_output=True, text=True,
         check=False, timeout=60,
-        # Nothing of this machine's: no repositories, plugins or clusters.
+        # Isolate the tool from this machine's repositories, plugins and clusters.
         env={
             "PATH": "/usr/bin:/bin", "HOME": "/nonexistent", "KUBECONFIG": "/nonexistent/config",
-            "GOGC": "off",  # they end before collecting garbage pays
+            "GOGC": "off",  # the processes are too short-lived to benefit from garbage collection
         },
     )  # fmt: skip
 
@@ -103,7 +103,7 @@ def render(
 
 @functools.cache
 def _rendered(name: str, values: str, release: str, crds: tuple[str, ...]) -> bytes:
-    """Pickled: each test gets objects of its own, which it may change."""
+    """Render and pickle a release, so that each test gets a copy that it may modify."""
     done = helm(name, ("template", release, "--namespace", "default"), values, crds)
     assert done.returncode == 0, done.stderr
     return pickle.dumps(parsed(done.stdout))
@@ -111,14 +111,14 @@ def _rendered(name: str, values: str, release: str, crds: tuple[str, ...]) -> by
 
 @functools.cache
 def kustomized(name: str, folder: str) -> str:
-    """Return what kustomize makes of a folder below ``k8s``."""
+    """Return the output of kustomize for a directory under ``k8s``."""
     done = run(name, "kustomize", str(ROOT / "k8s" / folder))
     assert done.returncode == 0, done.stderr
     return done.stdout
 
 
 def parsed(text: str) -> list[Object]:
-    """Return the objects of a stream, lists taken apart, sorted by kind and name."""
+    """Parse a YAML stream, flatten Lists, and sort the objects by kind and name."""
     return sorted(_objects(text), key=lambda o: (o["kind"], o["metadata"]["name"]))
 
 
@@ -140,7 +140,7 @@ def the(objects: Sequence[Object], kind: str, name: str | None = None) -> Object
 
 
 def pod_specs(objects: Sequence[Object]) -> Iterator[tuple[str, Object]]:
-    """Yield (owner, spec) of everything that runs."""
+    """Yield (owner, pod spec) for every workload."""
     for o in objects:
         name = f"{o['kind']}/{o['metadata']['name']}"
         if o["kind"] == "Pod":
@@ -152,7 +152,7 @@ def pod_specs(objects: Sequence[Object]) -> Iterator[tuple[str, Object]]:
 
 
 def voters(objects: Sequence[Object]) -> Object:
-    """Return the StatefulSet of the voters; manifests by others label nothing."""
+    """Return the voters' StatefulSet. One without a component label counts as the voters'."""
     return the(
         [o for o in objects if labels_of(o).get(COMPONENT, "server") == "server"], "StatefulSet"
     )
@@ -164,7 +164,7 @@ def labels_of(o: Object) -> Object:
 
 
 def expanded(container: Object, **known: str) -> list[str]:
-    """Return a container's arguments as the kubelet would give them: ``$(NAME)`` replaced."""
+    """Return a container's arguments with ``$(NAME)`` expanded, as the kubelet does."""
     values = dict(known)
     for variable in container.get("env", []):
         if "value" in variable:
@@ -177,7 +177,7 @@ def expanded(container: Object, **known: str) -> list[str]:
 
 @functools.cache
 def _validation() -> Any:
-    """``kubernetes_validate``; by itself it reads a large file of definitions again for each object."""
+    """Return ``kubernetes_validate.utils`` with a cache, so that it reads each schema file once."""
     from kubernetes_validate import utils
 
     utils.schema_contents = functools.cache(utils.schema_contents)
@@ -197,7 +197,7 @@ def _first_error(text: str, version: str) -> str:
 
 
 def schema_errors(objects: Sequence[Object], version: str) -> list[str]:
-    """Return what Kubernetes' own schemas say about the objects, strictly; CRDs are left out."""
+    """Return the errors from strict validation against the Kubernetes schemas, skipping CRDs."""
     found = []
     for o in objects:
         if o["apiVersion"] in CRDS:

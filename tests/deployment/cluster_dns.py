@@ -1,10 +1,10 @@
-"""The name server of ``one_node``: what CoreDNS answers for Services and headless Services, by UDP.
+"""A UDP DNS server for ``one_node`` that resolves Services as CoreDNS does.
 
 Usage: python -m tests.deployment.cluster_dns DIRECTORY
 
-It asks the API server twice a second. A name of a headless Service has the addresses of its Endpoints, each
-pod a name of its own, and each named port SRV records (section 2.4 of
-"Kubernetes DNS-Based Service Discovery"); TTL 5 s.
+It polls the API server twice per second. A headless Service resolves to the addresses of its Endpoints.
+Each pod has its own name, and each named port has SRV records (section 2.4 of "Kubernetes DNS-Based
+Service Discovery"). The TTL is 5 s.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ NODE = "10.99.0.2"
 
 
 class Zone(NamedTuple):
-    """Everything that has a name."""
+    """The A and SRV records of the cluster."""
 
     addresses: dict[str, list[str]]
     ports: dict[str, list[tuple[int, str]]]
-    """Name of a SRV record -> port and host."""
+    """Ports and hosts by SRV record name."""
 
 
 class Api:
-    """The API server, as its administrator."""
+    """An API server client with administrator credentials."""
 
     def __init__(self, directory: Path) -> None:
         self._context = ssl.create_default_context(cafile=str(directory / "pki" / "apiserver.crt"))
@@ -56,7 +56,7 @@ def _name(thing: dict[str, Any]) -> str:
 
 
 def zone(api: Api) -> Zone:
-    """Read all names."""
+    """Build the zone from the current Services and Endpoints."""
     addresses: dict[str, list[str]] = defaultdict(list)
     ports: dict[str, list[tuple[int, str]]] = defaultdict(list)
     headless = set()
@@ -87,7 +87,7 @@ def _port(port: dict[str, Any], name: str) -> str:
 
 
 def _hosts(endpoints: dict[str, Any], name: str) -> Iterator[tuple[str, str, list[dict[str, Any]]]]:
-    """Each ready address with its host name and ports."""
+    """Yield the host name, address and ports of each ready endpoint."""
     for subset in endpoints.get("subsets") or []:
         for address in subset.get("addresses") or []:
             host = address.get("hostname") or address["ip"].replace(".", "-")
@@ -95,7 +95,7 @@ def _hosts(endpoints: dict[str, Any], name: str) -> Iterator[tuple[str, str, lis
 
 
 def answer(question: DNSRecord, known: Zone) -> DNSRecord:
-    """Answer one question; NXDOMAIN for a name that is not there, no records for a type that is not."""
+    """Build the response: NXDOMAIN for an unknown name, or no records for an unknown type."""
     reply, name = question.reply(), str(question.q.qname).lower()
     if question.q.qtype == QTYPE.A:
         for address in known.addresses.get(name, []):
@@ -116,7 +116,7 @@ def answer(question: DNSRecord, known: Zone) -> DNSRecord:
 
 
 class Server(socketserver.ThreadingUDPServer):
-    """Port 53 of the node."""
+    """The DNS server on port 53 of the node."""
 
     allow_reuse_address = True
     daemon_threads = True
@@ -127,12 +127,12 @@ class Server(socketserver.ThreadingUDPServer):
             try:
                 self.known = zone(api)
             except (OSError, ValueError) as error:
-                print(f"the API server does not answer: {error}", flush=True)
+                print(f"the API server is not responding: {error}", flush=True)
             time.sleep(0.5)
 
 
 class Handler(socketserver.BaseRequestHandler):
-    """One datagram."""
+    """Respond to one query datagram."""
 
     def handle(self) -> None:
         data, socket = self.request

@@ -1,4 +1,4 @@
-"""Fixtures of the chart's and the manifests' tests."""
+"""Command-line options of the chart and manifest tests."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite-golden",
         action="store_true",
-        help="write tests/deployment/golden from the chart; commit a change only when you can explain it",
+        help="regenerate tests/deployment/golden from the chart; review the diff before committing",
     )

@@ -1,10 +1,10 @@
-"""Builds the image and runs it as the kubelet would run the chart's pods, without a cluster.
+"""Build the image and run the chart's pods as the kubelet would, but without Kubernetes.
 
-Podman does both, with storage of its own below ``.cache``, so that nothing is shared with the
-machine's containers. The base image cannot be pulled here; ``mmdebstrap`` makes one with the same
-Python, once. Each pod has a network namespace with an address of its own on a bridge; the bridge is in
-a namespace too, and dnsmasq answers there for the headless Service. The namespaces have no names: they
-end with the processes that hold them, which end with the test.
+Podman uses separate storage under ``.cache``, so it shares nothing with the machine's containers.
+Instead of pulling the base image, ``mmdebstrap`` builds one with the same Python version and caches it.
+Each pod has its own network namespace and an address on a bridge. The bridge is in another namespace,
+where dnsmasq resolves the headless Service. The namespaces are anonymous, so they disappear when their
+holder processes exit with the test.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ IMAGE = "localhost/kvnode:test"
 CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 NEEDED = ("podman", "runc", "ip", "unshare", "nsenter", "setpriv", "dnsmasq", "curl")
 SUBNET = "10.99.0"
-"""Inside the namespaces only, so that it cannot collide with anything."""
+"""Used only inside the namespaces, so it cannot conflict with a real network."""
 _PATH = f"{os.environ.get('PATH', '')}:/usr/local/sbin:/usr/sbin:/sbin"
 
 
 def program(name: str) -> str | None:
-    """Path of a program, also where only root usually looks."""
+    """Return the path of a program, also searching the sbin directories."""
     return shutil.which(name, path=_PATH)
 
 
 @cache
 def lacks_containers() -> str:
-    """Why containers cannot be run here; empty when they can."""
+    """Return the reason that containers cannot run here, or an empty string."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "containers need root on Linux"
     missing = [name for name in NEEDED if program(name) is None]
@@ -59,7 +59,9 @@ def lacks_containers() -> str:
         [str(program("unshare")), "--net", str(program("ip")), "link", "add", "br0", "type", "bridge"],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
-    return f"no bridge in a namespace: {tried.stderr.strip()}" if tried.returncode else ""
+    return (
+        f"cannot create a bridge in a namespace: {tried.stderr.strip()}" if tried.returncode else ""
+    )
 
 
 # -- podman -----------------------------------------------------------------------------------------
@@ -86,8 +88,8 @@ def podman(
 @cache
 def _configure() -> None:
     STORE.mkdir(parents=True, exist_ok=True)
-    # runc and cgroupfs: the others want a systemd or a unified hierarchy. Limits that may be set
-    # anywhere: podman's own are above what some machines allow.
+    # Use runc and cgroupfs, because the alternatives need systemd or a unified cgroup hierarchy. Lower
+    # the ulimits, because podman's defaults exceed what some machines allow.
     files = min(16384, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
     processes = min(16384, resource.getrlimit(resource.RLIMIT_NPROC)[1])
     (STORE / "containers.conf").write_text(
@@ -101,27 +103,28 @@ def _configure() -> None:
 
 
 def build_image() -> None:
-    """Build the image from the tree; layers that did not change are not built again."""
+    """Build the image from the working tree, reusing cached layers."""
     if podman("image", "exists", BASE_NAME, check=False).returncode:
         _make_base()
         podman("import", "--quiet", str(BASE), BASE_NAME, timeout_s=300)
-    # The machine's own certificates, for package indexes that it alone trusts: for the build, not in it.
+    # Mount the machine's CA certificates during the build, for privately signed package indexes.
     mounts = ["--volume", f"{CERTIFICATES}:{CERTIFICATES}:ro"] if CERTIFICATES.exists() else []
     done = podman(
         "build", "--isolation", "chroot", "--network", "host", "--pull=never", "--format", "docker",
-        "--build-arg", "COMPILED=false",  # Debian's Python comes without headers, the real base's with them
+        # unlike the real base image, this one has no Python headers
+        "--build-arg", "COMPILED=false",
         *mounts, "--tag", IMAGE, str(ROOT), check=False, timeout_s=600,
     )  # fmt: skip
-    said = done.stdout + done.stderr
-    if done.returncode and "Failed to establish a new connection" in said:
+    output = done.stdout + done.stderr
+    if done.returncode and "Failed to establish a new connection" in output:
         pytest.skip("the package index cannot be reached")
-    assert done.returncode == 0, said[-4000:]
-    # What is left of yesterday's builds. Not of today's: they are the next build's cache.
+    assert done.returncode == 0, output[-4000:]
+    # Prune only old layers, because recent ones are the next build's cache.
     podman("image", "prune", "--force", "--filter", "until=24h", check=False)
 
 
 def _make_base() -> None:
-    """Debian's Python of the same version as the Dockerfile's base; about a minute, once."""
+    """Build and cache a Debian base image with the Dockerfile's Python version (about a minute)."""
     if BASE.exists():
         return
     BASE.parent.mkdir(parents=True, exist_ok=True)
@@ -141,7 +144,7 @@ def _make_base() -> None:
 
 
 def _hold() -> subprocess.Popen[bytes]:
-    """Start a process in a network namespace of its own; it ends with this one."""
+    """Start a process that holds a new network namespace open and exits with this process."""
     holder = subprocess.Popen(
         [
             str(program("unshare")),
@@ -159,7 +162,7 @@ def _hold() -> subprocess.Popen[bytes]:
 
 
 def until(check: Callable[[], Any], timeout_s: float, what: str) -> Any:
-    """Wait for something true and return it."""
+    """Poll ``check`` until it returns a true value, and return that value."""
     deadline = time.monotonic() + timeout_s
     while True:
         found = check()
@@ -171,13 +174,13 @@ def until(check: Callable[[], Any], timeout_s: float, what: str) -> Any:
 
 @dataclass
 class Network:
-    """A bridge, the DNS server on it, and a cable for each pod."""
+    """A bridge with a DNS server and a veth pair for each pod."""
 
     hub: subprocess.Popen[bytes]
     service: str = "kvnode-headless"
     dns: subprocess.Popen[bytes] | None = None
     hosts: dict[str, str] = field(default_factory=dict)
-    """Pod -> address, as the headless Service shows them."""
+    """Pod addresses by name, as published by the headless Service."""
     cables: int = 0
 
     @property
@@ -185,7 +188,7 @@ class Network:
         return f"{self.service}.default.svc.cluster.local"
 
     def inside(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run something on the bridge's side."""
+        """Run a command in the bridge's namespace."""
         done = subprocess.run(
             [str(program("nsenter")), "--target", str(self.hub.pid), "--net", *words],
             capture_output=True, text=True, check=False, timeout=60,
@@ -194,7 +197,7 @@ class Network:
         return done
 
     def plug(self) -> tuple[subprocess.Popen[bytes], str]:
-        """Make a namespace with a new address on the bridge."""
+        """Create a namespace with a new address on the bridge, and return its holder and address."""
         holder = _hold()
         self.cables += 1
         number, ip = self.cables, str(program("ip"))
@@ -212,7 +215,7 @@ class Network:
         return holder, address
 
     def publish(self, hosts: Mapping[str, str]) -> None:
-        """Let DNS answer for these pods, and for no others."""
+        """Restart the DNS server with records for exactly these pods."""
         self.hosts = dict(hosts)
         self.stop_dns()
         arguments = [
@@ -224,13 +227,13 @@ class Network:
         for pod, address in hosts.items():
             arguments.append(f"--host-record={pod}.{self.domain},{address}")
             arguments.append(f"--srv-host=_raft._tcp.{self.domain},{pod}.{self.domain},8300")
-            # The client Service has one address that leads to any of them; a name with all of them will do.
+            # Approximate the client Service's virtual IP with a name that resolves to all pods.
             name = self.service.removesuffix("-headless")
             arguments.append(f"--host-record={name}.default.svc.cluster.local,{address}")
         self.dns = subprocess.Popen(arguments, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def stop_dns(self) -> None:
-        """Stop answering; the process is the one that was started here."""
+        """Stop the DNS server that ``publish`` started."""
         if self.dns is not None:
             self.dns.terminate()
             self.dns.wait()
@@ -239,7 +242,7 @@ class Network:
 
 @contextmanager
 def network(service: str = "kvnode-headless") -> Iterator[Network]:
-    """A bridge with nobody on it."""
+    """Create a bridge without any pods."""
     made = Network(_hold(), service)
     try:
         ip = str(program("ip"))
@@ -259,7 +262,7 @@ DNS_FLAGS = (
     "--dns", f"{SUBNET}.1", "--dns-search", "default.svc.cluster.local", "--dns-search",
     "svc.cluster.local", "--dns-search", "cluster.local", "--dns-option", "ndots:5",
 )  # fmt: skip
-"""As the kubelet writes a pod's resolv.conf."""
+"""The resolv.conf settings that the kubelet gives a pod."""
 
 
 # -- pods -------------------------------------------------------------------------------------------
@@ -267,12 +270,12 @@ DNS_FLAGS = (
 
 @dataclass
 class Pod:
-    """One pod: its container, its address, its volumes."""
+    """A pod's container, address and volumes."""
 
     name: str
     network: Network
     flags: list[str]
-    """Of ``podman run``, without the network's."""
+    """Flags for ``podman run``, excluding the network flags."""
     words: list[str]
     holder: subprocess.Popen[bytes] | None = None
     address: str = ""
@@ -282,7 +285,7 @@ class Pod:
         return f"kvnode-test-{os.getpid()}-{self.name}"
 
     def start(self) -> None:
-        """Start it, with a new address, as every start of a pod has one."""
+        """Start the container with a new address, like a recreated pod."""
         self.holder, self.address = self.network.plug()
         words = [word.replace("$(PODIP)", self.address) for word in self.words]
         podman(
@@ -292,17 +295,17 @@ class Pod:
         )  # fmt: skip
 
     def stop(self, grace_s: int = 60) -> int:
-        """SIGTERM, and SIGKILL after the grace period; return the exit code."""
+        """Send SIGTERM, then SIGKILL after the grace period, and return the exit code."""
         podman("stop", "--time", str(grace_s), self.container, timeout_s=grace_s + 30)
         return self._gone()
 
     def kill(self) -> None:
-        """As when its host loses power."""
+        """Kill the container, as if its host had lost power."""
         podman("kill", self.container, check=False)
         self._gone()
 
     def wait(self, timeout_s: float = 30) -> int:
-        """Wait until it ends by itself; return the exit code."""
+        """Wait for the container to exit, and return the exit code."""
         return int(podman("wait", self.container, timeout_s=timeout_s).stdout)
 
     def _gone(self) -> int:
@@ -311,7 +314,7 @@ class Pod:
         return code
 
     def remove(self) -> None:
-        """Remove the container and its namespace; volumes stay."""
+        """Remove the container and its namespace, but keep its volumes."""
         podman("rm", "--force", "--time", "0", self.container, check=False)
         if self.holder is not None:
             self.holder.kill()
@@ -323,7 +326,7 @@ class Pod:
         return done.stdout + done.stderr
 
     def events(self) -> list[dict[str, Any]]:
-        """What it logged, as far as it is JSON."""
+        """Return the log lines that are valid JSON."""
         found = []
         for line in self.logs().splitlines():
             with suppress(ValueError):
@@ -338,7 +341,7 @@ class Pod:
     def http(
         self, path: str, *curl: str, port: int = 8500, scheme: str = "http"
     ) -> tuple[int, str]:
-        """Ask the pod over the network; (0, "") while nobody answers."""
+        """Send a request to the pod and return (status, body), or (0, "") without a response."""
         done = self.network.inside(
             str(program("curl")), "--silent", "--max-time", "20", "--write-out", "\n%{http_code}",
             *curl, f"{scheme}://{self.address}:{port}{path}", check=False,
@@ -347,28 +350,28 @@ class Pod:
         return int(status or 0), body
 
     def is_ready(self) -> bool:
-        """As the kubelet finds out: it does not look at the certificate."""
+        """Probe readiness without verifying the certificate, as the kubelet does."""
         scheme = "https" if any(word.startswith("--tls-cert") for word in self.words) else "http"
         return self.http("/health/ready", "--insecure", scheme=scheme)[0] == 200
 
 
 Secrets = Mapping[str, Mapping[str, bytes]]
-"""Name of each Secret, and what is in it."""
+"""The data of each Secret, by name."""
 
 
 @dataclass
 class World:
-    """What the kubelet would mount: the release's objects, its Secrets, and a folder for volumes."""
+    """The sources of a pod's mounts: the release's objects, its Secrets and a volume directory."""
 
     objects: list[Object]
     folder: Path
     secrets: Secrets = field(default_factory=dict)
     claims: dict[str, Path] = field(default_factory=dict)
-    """Folder of each claim that is named; those of ``volumeClaimTemplates`` are made for each pod."""
+    """Directories of named claims. Those of ``volumeClaimTemplates`` are created per pod."""
 
 
 def flags_of(world: World, pod: str) -> tuple[list[str], list[str]]:
-    """Turn a StatefulSet's pod into what podman takes: (flags, arguments)."""
+    """Convert a StatefulSet pod to podman's (flags, arguments)."""
     spec = voters(world.objects)["spec"]["template"]["spec"]
     return container_of(world, pod, spec, spec["containers"][0])
 
@@ -376,10 +379,10 @@ def flags_of(world: World, pod: str) -> tuple[list[str], list[str]]:
 def container_of(
     world: World, pod: str, spec: Object, container: Object
 ) -> tuple[list[str], list[str]]:
-    """Turn one container of a pod into what podman takes: (flags, arguments).
+    """Convert a container spec to podman's (flags, arguments).
 
-    ConfigMaps and Secrets become folders, the ``data`` volume a folder that belongs to root and to the group
-    that ``fsGroup`` names, as the kubelet leaves it. There is no API server: its folder is empty.
+    ConfigMaps and Secrets become directories. The ``data`` volume is owned by root and the ``fsGroup``
+    group, as the kubelet would set it. There is no API server, so the credentials directory is empty.
     """
     context, own = spec.get("securityContext", {}), container.get("securityContext", {})
     flags = []
@@ -395,7 +398,7 @@ def container_of(
         flags += ["--security-opt", "no-new-privileges"]
     known = {"POD_NAME": pod, "PODNAME": pod, "POD_NAMESPACE": "default", "NAMESPACE": "default"}
     given = {v["name"]: v["value"] for v in container.get("env", []) if "value" in v}
-    # The unique id of a pod, and such.
+    # Use the pod name for other ``valueFrom`` variables, such as the pod's UID.
     other = {v["name"]: pod for v in container.get("env", []) if "value" not in v}
     for name, value in (other | given | known).items():
         flags += ["--env", f"{name}={value}"]
@@ -412,7 +415,7 @@ def container_of(
                 os.chown(place, 0, context["fsGroup"])
                 place.chmod(0o2775)
             else:
-                place.chmod(0o777)  # as an NFS provisioner leaves it
+                place.chmod(0o777)  # like an NFS provisioner
         mode = "ro" if mount.get("readOnly") else "rw"
         flags += ["--volume", f"{place}:{mount['mountPath']}:{mode}"]
     words = expanded(container, **(other | known | {"PODIP": "$(PODIP)"}))
@@ -423,7 +426,7 @@ def container_of(
 
 
 def _fill(world: World, volume: Object, place: Path) -> bool:
-    """Write what a ConfigMap or a Secret holds; whether it is one."""
+    """Write a ConfigMap's or Secret's files. Return whether the volume is one of those or projected."""
     if "configMap" in volume:
         config_map = the(world.objects, "ConfigMap", volume["configMap"]["name"])
         for key, text in config_map["data"].items():
@@ -442,7 +445,7 @@ def _fill(world: World, volume: Object, place: Path) -> bool:
 def run_job(
     world: World, net: Network, name: str, spec: Object, **variables: str
 ) -> subprocess.CompletedProcess[str]:
-    """Run the containers of a pod that ends by itself, in order; return how the last one ended."""
+    """Run a Job's containers in order until one fails, and return the last result."""
     holder, _ = net.plug()
     done = None
     try:

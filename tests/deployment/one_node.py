@@ -1,11 +1,11 @@
-"""A whole Kubernetes on one node: API server, controllers, scheduler, kubelet, proxy, containerd: all real.
+"""A real single-node Kubernetes: API server, controllers, scheduler, kubelet, proxy and containerd.
 
-They are built by ``scripts/build_kubernetes.sh`` and run in namespaces (network, processes, mounts) of their
-own, which end with the test and take every pod with them. The cluster has one network for pods, a name
-server (``cluster_dns.py``), and volumes made by hand; no storage provisioner and no network policy.
+``scripts/build_kubernetes.sh`` builds the binaries. They run in their own network, PID and mount
+namespaces, which are destroyed with all pods when the test ends. The cluster has a pod network, a DNS
+server (``cluster_dns.py``) and static volumes, but no storage provisioner or network policy support.
 
-It is Kubernetes 1.20, the last whose source a distribution carries whole, and older than what the chart
-asks for: ``adapted`` says what is changed in a copy of the chart so that it can be installed there.
+The version is 1.20, the last that Debian ships as complete source. That is older than the chart
+requires, so ``adapted`` patches a copy of the chart.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ PROGRAMS = (
 SERVER = f"https://{NODE}:6443"
 IMAGE = containers.IMAGE
 RELEASED = "localhost/kvnode:released"
-"""The first release's program, on the packages of today's image."""
+"""An image with the first release's code and the current image's dependencies."""
 VOLUMES = 40
 
 
 def lacks_kubernetes() -> str:
-    """Why none can be started here; empty when one can."""
+    """Return the reason that Kubernetes cannot start here, or an empty string."""
     if not (PROGRAMS / "complete").exists():
         return "no API server: `make test-kubernetes` builds one"
     missing = [name for name in ("containerd", "etcd", "runc", "iptables") if not program(name)]
@@ -49,7 +49,7 @@ def lacks_kubernetes() -> str:
 
 
 def adapted(chart: Path, original: Path = CHART) -> Path:
-    """Copy the chart, with the older names of two APIs that 1.20 does not have yet."""
+    """Copy the chart and patch it to install on Kubernetes 1.20."""
     shutil.copytree(original, chart)
     lines = (chart / "Chart.yaml").read_text()
     (chart / "Chart.yaml").write_text(
@@ -61,7 +61,7 @@ def adapted(chart: Path, original: Path = CHART) -> Path:
 
 
 def as_of_1_20(manifest: str) -> str:
-    """Give a disruption budget and a CronJob the versions that they had."""
+    """Change PodDisruptionBudgets and CronJobs to their v1beta1 API versions."""
     manifest = manifest.replace("apiVersion: policy/v1\n", "apiVersion: policy/v1beta1\n")
     return manifest.replace(
         "apiVersion: batch/v1\nkind: CronJob", "apiVersion: batch/v1beta1\nkind: CronJob"
@@ -70,12 +70,12 @@ def as_of_1_20(manifest: str) -> str:
 
 @dataclass
 class OneNode:
-    """A started cluster; ``directory`` holds its data, logs and volumes."""
+    """A running cluster. ``directory`` holds its data, logs and volumes."""
 
     directory: Path
     holder: subprocess.Popen[bytes]
     init: int
-    """The first process inside; the namespaces end with it."""
+    """The host PID of the cluster's init process. The namespaces are destroyed when it exits."""
     started: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
 
     @property
@@ -83,7 +83,7 @@ class OneNode:
         return self.directory / "admin.kubeconfig"
 
     def enter(self, *words: str) -> list[str]:
-        """Return a command line for the cluster's namespaces."""
+        """Wrap a command so that it runs in the cluster's namespaces."""
         spaces = ["--target", str(self.init), "--net", "--pid", "--mount"]
         return [str(program("nsenter")), *spaces, *words]
 
@@ -95,7 +95,7 @@ class OneNode:
         return done.stdout
 
     def start(self, name: str, *words: str) -> None:
-        """Start one of its programs; its output goes to a file."""
+        """Start a component in the cluster and write its output to a log file."""
         with (self.directory / "log" / f"{name}.log").open("wb") as log:
             self.started[name] = subprocess.Popen(
                 self.enter(str(program("setpriv")), "--pdeathsig", "KILL", *words),
@@ -103,22 +103,22 @@ class OneNode:
             )  # fmt: skip
 
     def until(self, check: Callable[[], Any], timeout_s: float, what: str) -> Any:
-        """Wait for something true and return it; when one of the programs has ended, say so."""
+        """Poll ``check`` and return its first true value. Fail early if a component has exited."""
         deadline = time.monotonic() + timeout_s
         while not (found := check()):
             for name, process in self.started.items():
-                assert process.poll() is None, f"{name} ended: {self.said(name)}"
+                assert process.poll() is None, f"{name} exited: {self.log_tail(name)}"
             assert time.monotonic() < deadline, f"waited {timeout_s} s for {what}"
             time.sleep(0.3)
         return found
 
-    def said(self, name: str) -> str:
+    def log_tail(self, name: str) -> str:
         return (self.directory / "log" / f"{name}.log").read_text(errors="replace")[-2000:]
 
 
 @contextmanager
 def one_node(directory: Path) -> Iterator[OneNode]:
-    """Start the cluster with the image in it, and end it with everything that ran there."""
+    """Start a cluster with the kvnode image loaded, and stop all its processes on exit."""
     containers.build_image()
     for name in ("log", "pki", "net", "volumes"):
         (directory / name).mkdir()
@@ -130,7 +130,7 @@ def one_node(directory: Path) -> Iterator[OneNode]:
         _node(made)
         yield made
     finally:
-        # The first process ends with its holder, and the kernel ends all the others with that one.
+        # Killing the holder kills the init process, and the kernel then kills all others.
         made.holder.kill()
         made.holder.wait()
         for process in made.started.values():
@@ -138,7 +138,7 @@ def one_node(directory: Path) -> Iterator[OneNode]:
 
 
 def _namespaces() -> tuple[subprocess.Popen[bytes], int]:
-    """Start the first process of the cluster, which takes in orphans; it ends with its holder."""
+    """Start the cluster's init process, which reaps orphans and exits with its holder."""
     wait = "trap : CHLD; while :; do sleep 3600 & wait $!; done"
     holder = subprocess.Popen(
         [str(program("setpriv")), "--pdeathsig", "KILL",
@@ -148,19 +148,19 @@ def _namespaces() -> tuple[subprocess.Popen[bytes], int]:
     children = Path(f"/proc/{holder.pid}/task/{holder.pid}/children")
 
     def shell() -> int:
-        """The child, once it has become the shell: its own ``/proc`` is mounted by then."""
+        """Return the child's PID once it runs the shell, when its ``/proc`` is already mounted."""
         for pid in children.read_text().split():
             if Path(f"/proc/{pid}/comm").read_text() == "sh\n":
                 return int(pid)
         return 0
 
-    return holder, int(containers.until(shell, 10, "the first process"))
+    return holder, int(containers.until(shell, 10, "the init process"))
 
 
 def _network(made: OneNode) -> None:
     ip = str(program("ip"))
     made.run(ip, "link", "set", "lo", "up")
-    # A bridge with nothing on it: an interface that is always there.
+    # An empty bridge serves as an interface that is always present.
     made.run(ip, "link", "add", "eth0", "type", "bridge")
     made.run(ip, "address", "add", f"{NODE}/24", "dev", "eth0")
     made.run(ip, "link", "set", "eth0", "up")
@@ -226,7 +226,8 @@ def _control_plane(made: OneNode) -> None:
         "controllers", str(PROGRAMS / "kube-controller-manager"),
         f"--kubeconfig={made.kubeconfig}", f"--root-ca-file={pki / 'apiserver.crt'}",
         f"--service-account-private-key-file={key}", "--use-service-account-credentials",
-        "--leader-elect=false",  # there is one: on a slow machine it would lose its lease and end
+        # on a slow machine, the only instance could lose its lease and exit
+        "--leader-elect=false",
     )  # fmt: skip
     made.start(
         "scheduler", str(PROGRAMS / "kube-scheduler"), "--leader-elect=false",
@@ -239,7 +240,7 @@ def _control_plane(made: OneNode) -> None:
 
 
 def _load_images(made: OneNode) -> None:
-    """Start containerd with the image of kvnode and the one that holds a pod's namespaces open."""
+    """Start containerd and import the kvnode and pause images."""
     at = made.directory
     (at / "containerd.toml").write_text(f"""
         version = 2
@@ -323,7 +324,7 @@ resolvConf: {at / "resolv.conf"}
 
 
 def volumes(made: OneNode) -> str:
-    """Manifests of volumes made by hand, without a class, that any claim of up to 1 GiB may get."""
+    """Return manifests of static volumes without a class, for any claim of up to 1 GiB."""
     found = []
     for number in range(VOLUMES):
         folder = made.directory / "volumes" / str(number)

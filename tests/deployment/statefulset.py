@@ -1,8 +1,8 @@
-"""A StatefulSet of real nodes: each pod a machine, a real DNS server, and a stand-in for the API server.
+"""A simulated StatefulSet of real nodes, with a real DNS server and a fake API server.
 
-What the controllers do is done here by hand, as they were seen to do it: pods are started and stopped in
-parallel, ``spec.replicas`` changes before anybody gets SIGTERM, DNS knows a pod a moment after its process
-began, a pod that comes back has its old volume and a new address if one likes.
+Each pod runs on its own lab machine. This module imitates the Kubernetes controllers: pods start and
+stop in parallel, ``spec.replicas`` changes before any pod gets SIGTERM, and DNS lists a pod shortly
+after its process starts. A returning pod has its old volume and, optionally, a new address.
 """
 
 from __future__ import annotations
@@ -31,26 +31,27 @@ READY_S = 60.0
 
 
 def lacks_statefulsets() -> str:
-    """Why this cannot run here; empty when it can."""
+    """Return the reason that these tests cannot run here, or an empty string."""
     missing = [name for name in ("dnsmasq", "openssl") if tool(name) is None]
     return f"not installed: {', '.join(missing)}" if missing else lacks_machines()
 
 
 class StatefulSet:
-    """Pods ``kvnode-0`` …, on machines of their own."""
+    """The pods ``kvnode-0``, ``kvnode-1`` and so on, each on its own machine."""
 
     def __init__(self, lab: Laboratory, session: aiohttp.ClientSession, api: ApiServer) -> None:
         self.lab = lab
         self.api = api
         self.cluster = LabCluster(lab, [], session)
         self.pods: dict[str, LabNode] = {}
-        """Those that exist now, by name."""
+        """The current pods, by name."""
         self._known: dict[str, LabNode] = {}
-        """All that ever existed: a pod that comes back has its old volume."""
+        """All pods that ever existed, so that a returning pod gets its old volume."""
         self._dns: subprocess.Popen[bytes] | None = None
         self._account = api.account(NAME, ROLE)
         self.flags: list[str] = []
-        self.environment = {"KUBERNETES_SERVICE_HOST": "192.0.2.1"}  # nobody: the flag wins
+        # unused, because the flag overrides it
+        self.environment = {"KUBERNETES_SERVICE_HOST": "192.0.2.1"}
 
     # -- pods ---------------------------------------------------------------------------------------
 
@@ -76,7 +77,7 @@ class StatefulSet:
         return node
 
     def start(self, *ordinals: int, expect: int = 0, flags: Sequence[str] = ()) -> None:
-        """Start pods at once; DNS knows them after that."""
+        """Start pods concurrently, then publish them in DNS."""
         self.start_names([f"{NAME}-{n}" for n in ordinals], expect=expect, flags=flags)
 
     def start_names(
@@ -93,7 +94,7 @@ class StatefulSet:
         return self.pods[f"{NAME}-{ordinal}"]
 
     async def stop(self, *names: str) -> list[int]:
-        """SIGTERM to all of them at once; their exit codes. Pods that are gone are not in DNS."""
+        """Send SIGTERM to the pods concurrently, remove them from DNS and return their exit codes."""
         for name in names:
             self.pods[name].signal(15)
         codes = await asyncio.gather(
@@ -106,14 +107,14 @@ class StatefulSet:
         return list(codes)
 
     def kill(self, *names: str) -> None:
-        """The pods are gone without a word."""
+        """Kill the pods without a graceful shutdown."""
         for name in names:
             self.pods.pop(name).kill()
         self._list()
         self.publish()
 
     async def scale(self, replicas: int, *, expect: int = 0) -> list[int]:
-        """``kubectl scale``: start what is missing, stop what is too much, all at once."""
+        """Start missing pods and stop surplus ones concurrently, like ``kubectl scale``."""
         self.api.statefulset(NAME, replicas)
         wanted = [f"{NAME}-{n}" for n in range(replicas)]
         self.start_names([name for name in wanted if name not in self.pods], expect=expect)
@@ -121,7 +122,7 @@ class StatefulSet:
         return await self.stop(*[name for name in mine if name not in wanted])
 
     def move(self, *names: str) -> None:
-        """New addresses; the pods must not run."""
+        """Give stopped pods new addresses."""
         taken = max(m.number for m in (*self.lab.machines, self.lab.clients))
         taken = max(taken, *(int(m.address.rpartition(".")[2]) for m in self.lab.machines))
         for step, name in enumerate(names, 1):
@@ -135,7 +136,7 @@ class StatefulSet:
     # -- DNS ----------------------------------------------------------------------------------------
 
     def publish(self, names: Iterable[str] | None = None, **stale: str) -> None:
-        """Let DNS answer with these pods; None: with those that exist. ``stale``: other addresses."""
+        """Publish the named pods (default: all) in DNS. ``stale`` overrides their addresses."""
         self.silence()
         address = self.lab.clients.address
         words = [
@@ -152,7 +153,7 @@ class StatefulSet:
         )
 
     def silence(self) -> None:
-        """DNS does not answer at all."""
+        """Stop the DNS server."""
         if self._dns is not None:
             self._dns.kill()
             self._dns.wait()
@@ -167,7 +168,7 @@ class StatefulSet:
         listening.listen(64)
         await self.api.start(listening)
 
-    # -- what is seen -------------------------------------------------------------------------------
+    # -- observations -------------------------------------------------------------------------------
 
     async def ready(self, *ordinals: int, timeout_s: float = READY_S) -> None:
         """Wait until these pods, or all, are ready."""
@@ -179,7 +180,7 @@ class StatefulSet:
         await self.cluster.until(all_ready, f"ready: {[n.name for n in nodes]}", timeout_s)
 
     async def members(self) -> dict[str, bool]:
-        """Name of each member and whether it votes, as some running pod says."""
+        """Return whether each member is a voter, according to the first pod that responds."""
         for node in self.pods.values():
             if node.is_running:
                 try:
@@ -191,40 +192,40 @@ class StatefulSet:
         return {}
 
     async def become(self, *voters: int, timeout_s: float = READY_S, **others: bool) -> None:
-        """Wait until exactly these ordinals vote, besides others by name."""
+        """Wait until the members are exactly these voters plus ``others`` (name: is a voter)."""
         wanted = {f"{NAME}-{n}": True for n in voters}
         wanted |= {name.replace("_", "-"): votes for name, votes in others.items()}
 
-        async def they_are() -> bool:
+        async def members_match() -> bool:
             return await self.members() == wanted
 
-        await self.cluster.until(they_are, f"members {wanted}", timeout_s)
+        await self.cluster.until(members_match, f"members {wanted}", timeout_s)
 
     async def says(self, node: LabNode, path: str = "/health/ready") -> tuple[int, str]:
-        """Status and body; 0 and the reason when nobody answers."""
+        """Return the status and body of a GET, or 0 and the error if there is no response."""
         try:
-            async with self.cluster.session.get(f"{node.url}{path}") as answer:
-                return answer.status, await answer.text()
+            async with self.cluster.session.get(f"{node.url}{path}") as response:
+                return response.status, await response.text()
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return 0, repr(error)
 
     async def until_says(self, node: LabNode, words: str, timeout_s: float = 30.0) -> str:
-        """Wait until readiness mentions something; its whole body."""
-        said = ""
+        """Wait until the readiness response contains ``words``, and return its body."""
+        output = ""
 
-        async def it_does() -> bool:
-            nonlocal said
-            said = (await self.says(node))[1]
-            return words in said
+        async def mentions_words() -> bool:
+            nonlocal output
+            output = (await self.says(node))[1]
+            return words in output
 
         try:
-            await self.cluster.until(it_does, words, timeout_s)
+            await self.cluster.until(mentions_words, words, timeout_s)
         except AssertionError as error:
-            raise AssertionError(f"{words!r} is not in {said!r}\n{error}") from error
-        return said
+            raise AssertionError(f"{words!r} is not in {output!r}\n{error}") from error
+        return output
 
     async def run(self, node: LabNode, *words: str) -> tuple[int, str]:
-        """``kubectl exec``: run the command line beside a pod."""
+        """Run the kvnode CLI on a pod's machine, like ``kubectl exec``."""
         import sys
 
         process = await asyncio.create_subprocess_exec(
@@ -233,15 +234,15 @@ class StatefulSet:
             env={**node.environment, "PATH": "/usr/bin:/bin",
                  "KVNODE_HTTP_ADDR": f"{node.machine.address}:{HTTP_PORT}"},
         )  # fmt: skip
-        said, _ = await process.communicate()
-        return process.returncode or 0, said.decode()
+        output, _ = await process.communicate()
+        return process.returncode or 0, output.decode()
 
 
 @asynccontextmanager
 async def statefulset(
     folder: Path, machines: int, *, replicas: int = 0, flags: Sequence[str] = ()
 ) -> AsyncIterator[StatefulSet]:
-    """So many machines, and the first ``replicas`` pods booted for the first time; ``flags`` for all."""
+    """Create ``machines`` machines and bootstrap ``replicas`` pods. All pods get ``flags``."""
     with laboratory(folder, machines) as lab:
         connector = aiohttp.TCPConnector(socket_factory=lab.clients.socket)
         timeout = aiohttp.ClientTimeout(total=15)
@@ -266,12 +267,12 @@ async def statefulset(
 
 
 def events(node: LabNode, name: str) -> list[dict[str, Any]]:
-    """Log lines of a pod's present life."""
+    """Return the log events with this name since the pod last started."""
     return node.events(name, since=node.life_at)
 
 
 async def eventually(condition: Callable[[], object], what: str, timeout_s: float = 30.0) -> None:
-    """Poll something that is not asynchronous."""
+    """Poll a synchronous condition until it is true."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < deadline, what

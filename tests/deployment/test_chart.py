@@ -1,8 +1,9 @@
-"""The chart: what it makes of values, by both versions of helm, for three versions of Kubernetes."""
+"""Tests of the rendered chart, with two versions of Helm and three of Kubernetes."""
 
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import time
 from collections.abc import Iterable, Iterator
@@ -22,6 +23,7 @@ from tests.deployment.charts import (
     HELMS,
     HERE,
     KUBERNETES,
+    ROOT,
     Object,
     expanded,
     helm,
@@ -36,7 +38,7 @@ from tests.deployment.charts import (
 SETS = sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
 WITHOUT_APIS = {"no-apis"}
 FOREIGN_SECURITY = {"extras"}
-"""Sets that take the security context away."""
+"""Value sets that clear the security context."""
 
 
 def values_of(name: str) -> str:
@@ -47,13 +49,13 @@ def rendered(helm_name: str, name: str) -> list[Object]:
     return render(helm_name, values_of(name), crds=() if name in WITHOUT_APIS else CRDS)
 
 
-def test_there_are_enough_sets_of_values() -> None:
-    """An empty folder would let the tests below pass."""
+def test_value_sets_are_found() -> None:
+    """With an empty directory, the tests below would pass without checking anything."""
     assert len(SETS) >= 12
 
 
 @pytest.mark.parametrize("helm_name", HELMS)
-def test_lint_finds_nothing(helm_name: str) -> None:
+def test_helm_lint_passes(helm_name: str) -> None:
     done = helm(helm_name, ("lint", "--strict"), crds=())
     assert done.returncode == 0, done.stdout + done.stderr
     assert "[WARNING]" not in done.stdout
@@ -61,17 +63,19 @@ def test_lint_finds_nothing(helm_name: str) -> None:
 
 @pytest.mark.parametrize("helm_name", HELMS)
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_output_is_as_it_was(name: str, helm_name: str, request: pytest.FixtureRequest) -> None:
-    """Golden files: a change to the templates shows what it changes for whom. Both helms agree."""
+def test_output_matches_the_golden_file(
+    name: str, helm_name: str, request: pytest.FixtureRequest
+) -> None:
+    """The golden files show the effect of a template change on each value set, for both Helms."""
     path = HERE / "golden" / f"{name}.yaml"
     text = yaml.dump_all(rendered(helm_name, name), Dumper=DUMPER, width=120, sort_keys=True)
-    text = text.replace(__version__, "0.1.0")  # so that a release changes none of them
+    text = text.replace(__version__, "0.1.0")  # keeps the golden files stable across releases
     if request.config.getoption("--rewrite-golden", default=False):
         path.write_text(text)
     assert text == path.read_text()
 
 
-def test_there_is_no_golden_file_without_values() -> None:
+def test_every_golden_file_has_a_value_set() -> None:
     assert sorted(path.stem for path in (HERE / "golden").glob("*.yaml")) == SETS
 
 
@@ -80,14 +84,14 @@ def test_there_is_no_golden_file_without_values() -> None:
     "version", [*(pytest.param(v, marks=pytest.mark.slow) for v in KUBERNETES[:-1]), KUBERNETES[-1]]
 )
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_objects_fit_the_schemas_of_kubernetes(name: str, version: str) -> None:
-    """Strictly: a misspelt field would be dropped by the API server without a word."""
+def test_objects_match_the_kubernetes_schemas(name: str, version: str) -> None:
+    """Validation is strict, because the API server would silently drop a misspelled field."""
     assert schema_errors(rendered("helm-4", name), version) == []
 
 
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_the_agent_takes_what_the_chart_gives_it(name: str, tmp_path: Path) -> None:
-    """Flags and files as the pod sees them, read by the agent's own reader."""
+def test_agent_accepts_the_rendered_configuration(name: str, tmp_path: Path) -> None:
+    """Load a pod's flags and files with the agent's own configuration loader."""
     objects = rendered("helm-4", name)
     stateful = voters(objects)
     config = agent_config(objects, stateful, f"{stateful['metadata']['name']}-0", tmp_path)
@@ -109,18 +113,18 @@ def test_the_agent_takes_what_the_chart_gives_it(name: str, tmp_path: Path) -> N
     values = yaml.safe_load(values_of(name))
     expected = stateful["spec"]["replicas"] if values.get("bootstrap", True) else 0
     assert config.bootstrap_expect == expected
-    # A pod that the chart has not counted founds nothing, whatever it finds when it starts.
+    # A pod beyond the chart's replica count never bootstraps.
     stranger = f"{stateful['metadata']['name']}-{stateful['spec']['replicas']}"
     assert agent_config(objects, stateful, stranger, tmp_path).bootstrap_expect == 0
-    # Killed in the middle of handing over would be an election instead of a handover.
+    # A pod killed during the leadership transfer would cause an election.
     grace = stateful["spec"]["template"]["spec"]["terminationGracePeriodSeconds"]
     removal = config.removal_timeout_s if config.kubernetes_statefulset else 0
     assert config.shutdown_s + max(removal, config.majority_wait_s) < grace
 
 
 @pytest.mark.parametrize("name", ["readers", "readers-scaled"])
-def test_read_replicas_find_the_voters_and_found_nothing(name: str, tmp_path: Path) -> None:
-    """A reader that took part in a founding would be counted in it."""
+def test_read_replicas_join_the_voters_and_never_bootstrap(name: str, tmp_path: Path) -> None:
+    """A read replica that took part in bootstrapping would count toward ``bootstrap_expect``."""
     objects = rendered("helm-4", name)
     stateful = the(objects, "StatefulSet", "kvnode-read")
     config = agent_config(objects, stateful, "kvnode-read-0", tmp_path)
@@ -131,14 +135,14 @@ def test_read_replicas_find_the_voters_and_found_nothing(name: str, tmp_path: Pa
     assert config.kubernetes_statefulset == "kvnode-read"
     client = the(objects, "Service", "kvnode")["spec"]["selector"].items()
     labels = stateful["spec"]["template"]["metadata"]["labels"]
-    assert not client <= labels.items(), "the voters' Service would lead to readers"
+    assert not client <= labels.items(), "the voters' Service selects read replicas"
     scaler = [o for o in objects if o["kind"] == "HorizontalPodAutoscaler"]
-    assert ("replicas" in stateful["spec"]) is not bool(scaler), "two would say how many"
+    assert ("replicas" in stateful["spec"]) is not bool(scaler), "exactly one must set the count"
 
 
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_every_certificate_is_for_the_names_that_are_dialled(name: str) -> None:
-    """Peers dial each other by the names of the headless Services, clients by the Service's."""
+def test_certificate_covers_all_service_and_pod_names(name: str) -> None:
+    """Peers connect through the headless Services' names, and clients through the client Services'."""
     objects = rendered("helm-4", name)
     names = []
     for o in objects:
@@ -158,8 +162,8 @@ def test_every_certificate_is_for_the_names_that_are_dialled(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_a_role_allows_what_is_asked_and_nothing_wide(name: str) -> None:
-    """Least privilege: one StatefulSet by name, Secrets by name but for making them."""
+def test_roles_grant_least_privilege(name: str) -> None:
+    """Rules name their resources, except for creating Secrets and patching pods."""
     objects = rendered("helm-4", name)
     for role in (o for o in objects if o["kind"] == "Role"):
         for rule in role["rules"]:
@@ -180,7 +184,7 @@ def test_a_role_allows_what_is_asked_and_nothing_wide(name: str) -> None:
 
 
 def agent_config(objects: list[Object], stateful: Object, pod: str, folder: Path) -> Any:
-    """Read the settings as the pod would: ConfigMaps laid out as files."""
+    """Load a pod's configuration, with its ConfigMaps written out as files."""
     container = stateful["spec"]["template"]["spec"]["containers"][0]
     volumes = {v["name"]: v for v in stateful["spec"]["template"]["spec"]["volumes"]}
     words = expanded(container, POD_NAME=pod, POD_NAMESPACE="default")
@@ -223,7 +227,7 @@ def test_selectors_find_the_pods(name: str) -> None:
     assert len(selectors) >= 3
     for (kind, owner), selector in selectors.items():
         assert selector["matchLabels"]
-        # The leader wears its label only while it leads.
+        # A pod has this label only while it is the leader.
         worn = {"kvnode/leader": "true"} if owner.endswith("-leader") else {}
         chosen = [pod for pod, labels in pods.items() if matches(selector, labels | worn)]
         reads = [name for name in pods if name.endswith("-read")] if "-read" in owner else []
@@ -241,7 +245,7 @@ def test_selectors_find_the_pods(name: str) -> None:
 
 
 def matches(selector: Object, labels: Object) -> bool:
-    """Whether a LabelSelector chooses these labels."""
+    """Return whether a LabelSelector matches the labels."""
     return selector.get("matchLabels", {}).items() <= labels.items() and all(
         expression["operator"] == "In" and labels.get(expression["key"]) in expression["values"]
         for expression in selector.get("matchExpressions", [])
@@ -250,7 +254,7 @@ def matches(selector: Object, labels: Object) -> bool:
 
 @pytest.mark.parametrize("name", sampled(SETS))
 def test_pods_are_restricted(name: str) -> None:
-    """The "restricted" Pod Security Standard, no token, and no variables of other Services."""
+    """Pods meet the "restricted" standard and get no automounted token or Service variables."""
     for owner, spec in pod_specs(rendered("helm-4", name)):
         assert spec["automountServiceAccountToken"] is False, owner
         assert spec["enableServiceLinks"] is False, owner
@@ -267,7 +271,7 @@ def test_pods_are_restricted(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_a_budget_never_forbids_every_drain(name: str) -> None:
+def test_disruption_budget_never_blocks_all_drains(name: str) -> None:
     for budget in (o for o in rendered("helm-4", name) if o["kind"] == "PodDisruptionBudget"):
         assert "minAvailable" not in budget["spec"]
         assert str(budget["spec"]["maxUnavailable"]).rstrip("%") not in {"0", ""}
@@ -277,8 +281,8 @@ def test_a_budget_never_forbids_every_drain(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_more_replicas_restart_nobody() -> None:
-    """The number of founders is not in the pods' template, and it is in the ConfigMap."""
+def test_scaling_up_restarts_no_pods() -> None:
+    """``bootstrap_expect`` is in the ConfigMap, not in the pod template."""
     three, five = render("helm-4"), render("helm-4", {"replicas": 5})
     before, after = the(three, "StatefulSet"), the(five, "StatefulSet")
     assert before["spec"].pop("replicas") == 3
@@ -297,8 +301,8 @@ def test_a_changed_setting_restarts_the_pods() -> None:
     assert templates[0]["spec"] == templates[1]["spec"]
 
 
-def test_what_cannot_be_changed_later_holds_nothing_that_changes() -> None:
-    """Selectors and claim templates are immutable: no version, no chart, no common labels in them."""
+def test_immutable_fields_contain_only_stable_labels() -> None:
+    """Selectors and claim templates must not include the version, the chart or ``commonLabels``."""
     spec = the(render("helm-4", {"commonLabels": {"team": "a"}}), "StatefulSet")["spec"]
     fixed = {
         "app.kubernetes.io/name": "kvnode",
@@ -311,7 +315,7 @@ def test_what_cannot_be_changed_later_holds_nothing_that_changes() -> None:
 
 @pytest.mark.slow
 def test_a_constraint_with_a_selector_changes_no_other_selector() -> None:
-    """Nor the claims' labels, which cannot be changed: an upgrade would be refused."""
+    """The claims' labels must not change either, because Kubernetes would reject the upgrade."""
     constraint = {
         "maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": {"matchLabels": {"team": "stores"}},
@@ -324,15 +328,15 @@ def test_a_constraint_with_a_selector_changes_no_other_selector() -> None:
     assert objects == render("helm-4", values)
 
 
-def test_a_chart_of_another_version_restarts_nobody() -> None:
-    """No label of the pods names the chart; the application's version is in the image."""
+def test_new_chart_version_restarts_no_pods() -> None:
+    """Pod labels include neither the chart version nor the application version."""
     template = the(render("helm-4"), "StatefulSet")["spec"]["template"]
     assert not [key for key in template["metadata"]["labels"] if "chart" in key or "version" in key]
     assert "annotations" not in template["metadata"]
 
 
 def test_names_stay_within_what_kubernetes_allows() -> None:
-    """A pod's revision label is the StatefulSet's name and eleven characters; at most 63."""
+    """A pod's revision label adds 11 characters to the StatefulSet's name and is limited to 63."""
     objects = render("helm-4", release="r" * 53)
     name = the(objects, "StatefulSet")["metadata"]["name"]
     assert len(name) + 11 <= 63
@@ -341,14 +345,14 @@ def test_names_stay_within_what_kubernetes_allows() -> None:
 
 @pytest.mark.slow
 def test_the_longest_name_keeps_its_peer_secret() -> None:
-    """Version 0.1.0 shortened no names of Secrets, which may be longer."""
+    """Chart 0.1.0 did not truncate Secret names, which may exceed 63 characters."""
     objects = render("helm-4", {"peerSecret": {"generate": True}}, release="r" * 53)
     volumes = the(objects, "StatefulSet")["spec"]["template"]["spec"]["volumes"]
     assert f"{'r' * 52}-peer-secret" in [v.get("secret", {}).get("secretName") for v in volumes]
 
 
 @pytest.mark.slow
-def test_two_releases_in_a_namespace_do_not_meet() -> None:
+def test_two_releases_in_a_namespace_do_not_conflict() -> None:
     one, other = render("helm-4", release="one"), render("helm-4", release="two")
     names = [{(o["kind"], o["metadata"]["name"]) for o in objects} for objects in (one, other)]
     assert not names[0] & names[1]
@@ -356,8 +360,8 @@ def test_two_releases_in_a_namespace_do_not_meet() -> None:
     assert selectors[0] != selectors[1]
 
 
-def test_every_job_gets_what_the_values_say_of_jobs() -> None:
-    """Also ``helm test``. A quota refuses pods without limits, a mesh and a policy go by their labels."""
+def test_jobs_values_apply_to_every_job() -> None:
+    """This includes ``helm test``. Quotas require limits, and meshes and policies rely on labels."""
     for o in rendered("helm-4", "jobs"):
         pod = o["spec"]["jobTemplate"]["spec"]["template"] if o["kind"] == "CronJob" else o
         pod = o["spec"]["template"] if o["kind"] == "Job" else pod
@@ -376,8 +380,8 @@ def test_every_job_gets_what_the_values_say_of_jobs() -> None:
 
 
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_a_job_may_speak_where_everything_is_denied(name: str) -> None:
-    """Also one that runs before the release's objects exist: then there is a policy for its events."""
+def test_every_job_has_a_network_policy_for_egress(name: str) -> None:
+    """A hook that runs before the release's objects exist needs a policy with the same hook events."""
     objects = rendered("helm-4", name)
     policies = [o for o in objects if o["kind"] == "NetworkPolicy" and "egress" in o["spec"]]
     for o in (o for o in objects if o["kind"] in {"Job", "CronJob", "Pod"}):
@@ -395,8 +399,8 @@ def hook_of(o: Object) -> str:
     return str((o["metadata"].get("annotations") or {}).get("helm.sh/hook", ""))
 
 
-def test_nothing_that_may_make_secrets_outlives_the_hook() -> None:
-    """``helm uninstall`` leaves hooks alone; the rest of the time a Job may only mend its own."""
+def test_permission_to_create_secrets_ends_with_the_hook() -> None:
+    """``helm uninstall`` does not delete hook resources, so they must delete themselves."""
     for role in (o for o in rendered("helm-4", "jobs") if o["kind"] == "Role"):
         creates = any("create" in rule["verbs"] for rule in role["rules"])
         policy = (role["metadata"].get("annotations") or {}).get("helm.sh/hook-delete-policy", "")
@@ -404,8 +408,8 @@ def test_nothing_that_may_make_secrets_outlives_the_hook() -> None:
 
 
 @pytest.mark.slow
-def test_a_claim_for_backups_is_used_at_once() -> None:
-    """With WaitForFirstConsumer it is bound only then, and ``--wait`` waits for that. A Job is immutable."""
+def test_backup_claim_is_mounted_immediately() -> None:
+    """``--wait`` needs the claim bound. The Job is immutable, so its name changes with its spec."""
     names = set()
     for tag in ("1", "2"):
         objects = render("helm-4", {"backup": {"enabled": True}, "image": {"tag": tag}})
@@ -418,8 +422,22 @@ def test_a_claim_for_backups_is_used_at_once() -> None:
     assert not [o for o in objects if o["kind"] == "Job"]
 
 
+@pytest.mark.parametrize("mode", ["perPod", "shared"])
+def test_documented_cleanup_deletes_data_claims_but_not_the_backup_claim(mode: str) -> None:
+    guide = (ROOT / "docs" / "operations" / "kubernetes.md").read_text()
+    (flag,) = re.findall(r"delete pvc -l (\S+)", guide)
+    selector = {"matchLabels": dict(pair.split("=") for pair in flag.split(","))}
+    values = {"backup": {"enabled": True}, "persistence": {"mode": mode}}
+    objects = render("helm-4", values, release="kv")
+    claims = [o for o in objects if o["kind"] == "PersistentVolumeClaim"]
+    claims += voters(objects)["spec"].get("volumeClaimTemplates", [])
+    deleted = {c["metadata"]["name"]: matches(selector, c["metadata"]["labels"]) for c in claims}
+    data = "data" if mode == "perPod" else "kv-kvnode-data"
+    assert deleted == {data: True, "kv-kvnode-backup": False}
+
+
 def left_after_backup(folder: Path, files: Iterable[str], **settings: str) -> set[str]:
-    """Run the backup's script with these files in the claim; return those that are there then."""
+    """Run the backup script with ``files`` in the claim, and return the files present afterwards."""
     program = folder / "kvnode"
     program.write_text('#!/bin/sh\n[ "$2" = inspect ] || touch "$3"\n')
     program.chmod(0o755)
@@ -434,7 +452,7 @@ def left_after_backup(folder: Path, files: Iterable[str], **settings: str) -> se
 
 
 def test_backups_of_other_releases_in_the_claim_are_left_alone(tmp_path: Path) -> None:
-    """A name may begin with another one; of each release ``keep`` files stay, the new one always."""
+    """One release's name may be a prefix of another's. The new snapshot is always retained."""
     others = {f"kv-b-2026010{day}T021700Z.snap" for day in (1, 2, 3)}
     own = {"kv-20260101T021700Z.snap", "kv-29990101T021700Z.snap"}
     left = left_after_backup(tmp_path, others | own, KEEP="1")
@@ -472,23 +490,23 @@ def test_backups_to_s3_need_no_claim() -> None:
     assert pod["spec"]["serviceAccountName"] == "saver"
 
 
-def test_resources_that_were_taken_away_stay_away() -> None:
-    """``null`` takes a default away; those of all Jobs do not bring it back."""
+def test_cleared_backup_resources_are_not_inherited_from_jobs() -> None:
+    """``null`` removes a default, and ``jobs.resources`` must not restore it."""
     values = "backup: {enabled: true, resources: {requests: {memory: 1Gi}, limits: {memory: null}}}"
     job = the(render("helm-4", values), "CronJob")["spec"]["jobTemplate"]["spec"]["template"]
     assert job["spec"]["containers"][0]["resources"]["limits"] == {}
 
 
 def test_memory_may_be_a_number_of_bytes() -> None:
-    """Helm hands it to the templates as 1.073741824e+09."""
+    """Helm passes the number to the templates as 1.073741824e+09."""
     resources = {"requests": {"memory": 268435456}, "limits": {"memory": 1073741824}}
     pod = the(render("helm-4", {"resources": resources}), "StatefulSet")["spec"]["template"]
     assert pod["spec"]["containers"][0]["resources"]["limits"] == resources["limits"]
 
 
 @pytest.mark.slow
-def test_a_load_balancer_is_not_told_to_probe_by_https() -> None:
-    """Azure's asks for ``/`` then, and takes the redirect to the web page for a failure."""
+def test_load_balancer_gets_no_https_app_protocol() -> None:
+    """Azure would probe ``/`` and treat the redirect to the web UI as a failure."""
     for kind, protocol in {"ClusterIP": "https", "LoadBalancer": None}.items():
         values = {"tls": {"enabled": True}, "service": {"type": kind}}
         port = the(render("helm-4", values), "Service", "kvnode")["spec"]["ports"][0]
@@ -509,16 +527,16 @@ def test_a_shared_claim_has_a_folder_for_each_pod() -> None:
     ]
 
 
-# -- what is refused --------------------------------------------------------------------------------
+# -- rejected values --------------------------------------------------------------------------------
 
-REFUSED = {
+REJECTED = {
     "a misspelt value": ("replica: 3", "replica"),
     "a misspelt value inside": ("persistence: {perPod: {sise: 1Gi}}", "sise"),
     "a Secret without a name": ("tls: {enabled: true, source: existingSecret}", "existingSecret"),
     "an Issuer without a name": ("tls: {enabled: true, source: certManager}", "issuerRef"),
     "an unknown source of certificates": ("tls: {enabled: true, source: vault}", "source"),
-    "a backup to nowhere": ("backup: {enabled: true, size: ''}", "backup"),
-    "storage that nobody may use": (
+    "a backup without a destination": ("backup: {enabled: true, size: ''}", "backup"),
+    "S3 without credentials": (
         "backup: {enabled: true, s3: {url: s3://b/kv/}}",
         "existingSecret",
     ),
@@ -527,16 +545,16 @@ REFUSED = {
         "backup: {enabled: true, upload: {image: rclone}, s3: {url: s3://b/kv/, existingSecret: aws}}",
         "upload",
     ),
-    "a schedule that is none": ("backup: {schedule: daily}", "schedule"),
-    "a restore from nowhere": ("restore: {enabled: true}", "restore"),
+    "an invalid schedule": ("backup: {schedule: daily}", "schedule"),
+    "a restore without a source": ("restore: {enabled: true}", "restore"),
     "a snapshot outside the claim": ("restore: {file: ../a.snap}", "file"),
-    "a leader that may not say so": (
+    "a leader Service without a service account": (
         "{leaderService: {enabled: true}, serviceAccount: {create: false}}",
         "leaderService",
     ),
     "a reader that votes": ("readReplicas: {voting: true}", "voting"),
     "too many pods": ("replicas: 100", "replicas"),
-    "pods as text": ("replicas: three", "replicas"),
+    "replicas as a string": ("replicas: three", "replicas"),
     "a budget of 0": ("podDisruptionBudget: {maxUnavailable: 0}", "maxUnavailable"),
     "a budget of 0%": ("podDisruptionBudget: {maxUnavailable: 0%}", "maxUnavailable"),
     "a size without a number": ("persistence: {perPod: {size: big}}", "size"),
@@ -548,87 +566,87 @@ REFUSED = {
     ),
     "a port out of range": ("ports: {raft: 70000}", "raft"),
     "a setting that the agent does not know": ("settings: {colour: blue}", "colour"),
-    "a setting that the chart gives": ("settings: {node_name: a}", "node_name"),
+    "a setting that the chart manages": ("settings: {node_name: a}", "node_name"),
     "a setting out of range": ("settings: {value_bytes_max: 999999999}", "value_bytes_max"),
-    "a flag that the chart gives": ("extraArgs: [--data-dir=/tmp]", "extraArgs"),
+    "a flag that the chart manages": ("extraArgs: [--data-dir=/tmp]", "extraArgs"),
     "a name that is too long": ("fullnameOverride: " + "a" * 53, "fullnameOverride"),
     "a tag in the repository": ("image: {repository: 'kvnode:1'}", "repository"),
-    "a half digest": ("image: {digest: 'sha256:00'}", "digest"),
+    "a truncated digest": ("image: {digest: 'sha256:00'}", "digest"),
     "an unknown policy": ("podDisruptionBudget: {unhealthyPodEvictionPolicy: Never}", "Policy"),
     "pods that are scraped twice": (
         "metrics: {serviceMonitor: {enabled: true}, podMonitor: {enabled: true}}",
         "twice",
     ),
-    "a grace period that is over before the handover": (
+    "a grace period that is too short": (
         "terminationGracePeriodSeconds: 20",
         "terminationGracePeriodSeconds",
     ),
-    "the same in the agent's words": (
+    "a shutdown_s above the grace period": (
         "settings: {shutdown_s: 1m}",
         "terminationGracePeriodSeconds",
     ),
-    "a wait for the others that the grace period has no room for": (
+    "a majority_wait_s that does not fit in the grace period": (
         "settings: {majority_wait_s: 40s}",
         "majority_wait_s",
     ),
-    "one port for two": ("ports: {http: 8300}", "8300"),
-    "a node port that a ClusterIP has not": ("service: {nodePort: 30850}", "service.nodePort"),
-    "a range that only a LoadBalancer has": (
+    "the same port for HTTP and Raft": ("ports: {http: 8300}", "8300"),
+    "a node port on a ClusterIP Service": ("service: {nodePort: 30850}", "service.nodePort"),
+    "source ranges on a NodePort Service": (
         "leaderService: {enabled: true, type: NodePort, loadBalancerSourceRanges: [10.0.0.0/8]}",
         "leaderService.loadBalancerSourceRanges",
     ),
-    "two families in a Service of one": (
+    "two IP families on a single-stack Service": (
         "service: {ipFamilies: [IPv4, IPv6]}",
         "service.ipFamilyPolicy",
     ),
-    "memory in no unit of Kubernetes": ("resources: {limits: {memory: 1gb}}", "memory"),
+    "an invalid memory unit": ("resources: {limits: {memory: 1gb}}", "memory"),
     "a request above its limit": ("resources: {requests: {memory: 2Gi}}", "above its limit"),
-    "a label that is none": ("podLabels: {team: 'a b'}", "team"),
-    "more at least than at most": (
+    "an invalid label": ("podLabels: {team: 'a b'}", "team"),
+    "minReplicas above maxReplicas": (
         "readReplicas: {autoscaling: {enabled: true, minReplicas: 9}}",
         "minReplicas",
     ),
-    "a switch that only a parent chart has": ("enabled: false", "condition"),
+    "enabled=false without a parent chart": ("enabled: false", "condition"),
     "an Ingress without hosts": ("ingress: {enabled: true}", "ingress.hosts"),
     "a route without a gateway": ("httpRoute: {enabled: true}", "parentRefs"),
 }
 
 
 @pytest.mark.parametrize("helm_name", HELMS)
-@pytest.mark.parametrize("what", sampled(REFUSED))
-def test_is_refused(what: str, helm_name: str) -> None:
-    """A value that would have no effect, or a bad one, stops the installation and is named."""
-    values, named = REFUSED[what]
+@pytest.mark.parametrize("what", sampled(REJECTED))
+def test_invalid_values_are_rejected(what: str, helm_name: str) -> None:
+    """An invalid or ineffective value fails the install, and the error names it."""
+    values, named = REJECTED[what]
     done = helm(helm_name, ("template", "kvnode"), values)
     assert done.returncode != 0
     assert named in done.stderr
 
 
-HERE_IT_IS = "left out: here it is "
-"""A constant is the only text of its own that a schema can put into both versions' messages."""
+HINT_PREFIX = "omitted: in this chart, use "
+"""A ``const`` is the only way to get custom text into the schema errors of both Helm versions."""
 
 
 @pytest.mark.parametrize("helm_name", HELMS)
-def test_names_from_other_charts_lead_to_ours(helm_name: str) -> None:
-    """Who comes from a chart for etcd or Consul writes ``replicaCount`` first."""
+def test_value_names_of_other_charts_get_a_hint(helm_name: str) -> None:
+    """Users of etcd or Consul charts are likely to try names such as ``replicaCount``."""
     ours = yaml.safe_load((CHART / "values.yaml").read_text()) | {"settings": SETTINGS}
     hints = dict(_hints(json.loads((CHART / "values.schema.json").read_text())))
     assert hints["replicaCount"] == "replicas"
     for value in hints.values():
         found = ours
         for part in value.split("."):
-            assert part in found, f"{value} is no value"
+            assert part in found, f"{value} is not a chart value"
             found = found[part]
     given = ",".join(f"{theirs}=1" for theirs in hints)
     done = helm(helm_name, ("template", "kvnode", "--set", given))
     assert done.returncode != 0
-    assert [value for value in hints.values() if f"{HERE_IT_IS}{value}" not in done.stderr] == []
+    assert [value for value in hints.values() if f"{HINT_PREFIX}{value}" not in done.stderr] == []
 
 
 def _hints(schema: dict[str, Any], at: str = "") -> Iterator[tuple[str, str]]:
     for key, value in schema.get("properties", {}).items():
         if "const" in value:
-            yield at + key, value["const"].removeprefix(HERE_IT_IS)
+            yield at + key, value["const"].removeprefix(HINT_PREFIX)
         else:
             yield from _hints(value, f"{at}{key}.")
 
@@ -636,15 +654,15 @@ def _hints(schema: dict[str, Any], at: str = "") -> Iterator[tuple[str, str]]:
 # -- NOTES ------------------------------------------------------------------------------------------
 
 CLUSTER = "apps/v1/StatefulSet"
-"""What Helm knows of a cluster that it has asked, whatever else is there."""
+"""A kind that Helm knows whenever it has queried a real cluster."""
 NOTED = {
     "replicas: 3": "of which 1 may fail",
     "replicas: 4": "an even number",
     "replicas: 1": "the only copy",
     "replicas: 0": "no pods",
-    "persistence: {mode: ephemeral}": "everything is lost",
-    "service: {type: LoadBalancer}": "no access rules",
-    "bootstrap: false": "bootstrap is off",
+    "persistence: {mode: ephemeral}": "the cluster is lost",
+    "service: {type: LoadBalancer}": "ACLs are disabled",
+    "bootstrap: false": "bootstrap is disabled",
     "membership: {automaticRemoval: false}": "remove-peer",
     "tls: {enabled: true, source: existingSecret, existingSecret: a}": "https://",
     "{tls: {existingSecret: a}, acl: {defaultPolicy: warn}}": "acl.enabled, tls.enabled.",
@@ -655,10 +673,10 @@ NOTED = {
 
 
 @pytest.mark.parametrize("values", sampled(NOTED))
-def test_notes_fit_the_values(values: str) -> None:
-    said = notes(values)
-    warned = [text for other, text in NOTED.items() if other != values and text in said]
-    assert NOTED[values] in said
+def test_notes_reflect_the_values(values: str) -> None:
+    output = notes(values)
+    warned = [text for other, text in NOTED.items() if other != values and text in output]
+    assert NOTED[values] in output
     assert warned in ([], ["of which 1 may fail"])
 
 
@@ -669,8 +687,8 @@ def test_notes_fit_the_values(values: str) -> None:
         ("certManager: {issuerRef: {name: a}}", "certManager"),
     ],
 )
-def test_notes_name_a_certificate_that_is_not_used(named: str, source: str) -> None:
-    """Releases that are there may have such values: they go on with the chart's own certificates."""
+def test_notes_warn_about_an_unused_certificate_source(named: str, source: str) -> None:
+    """Existing releases may have such values, so they cause a warning rather than an error."""
     assert f"only with tls.source={source}" in notes(f"tls: {{enabled: true, {named}}}")
     assert "WARNING: tls" not in notes(f"tls: {{enabled: true, source: {source}, {named}}}")
 
@@ -679,7 +697,7 @@ def test_notes_name_a_certificate_that_is_not_used(named: str, source: str) -> N
 def test_objects_are_left_out_only_where_their_api_is_known_to_be_missing(
     crds: tuple[str, ...],
 ) -> None:
-    """A release of 0.1.0 that asked for a monitor without the operator can still be upgraded."""
+    """A 0.1.0 release that enabled a monitor without the operator can still be upgraded."""
     values = (
         "metrics: {serviceMonitor: {enabled: true}}\n"
         "httpRoute: {enabled: true, parentRefs: [{name: a}]}"

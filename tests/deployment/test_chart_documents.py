@@ -1,4 +1,4 @@
-"""What the chart repeats from elsewhere is current, and what it says about metrics is true."""
+"""The chart's generated files are up to date, and its alerts and dashboard work."""
 
 from __future__ import annotations
 
@@ -24,26 +24,26 @@ RULES = {"metrics": {"prometheusRule": {"enabled": True}, "dashboard": {"enabled
 
 
 def test_the_table_of_values_is_current() -> None:
-    """``python scripts/chart_docs.py`` writes it."""
+    """Regenerate with ``python scripts/chart_docs.py``."""
     assert (CHART / "README.md").read_text() == chart_docs.readme()
 
 
-def test_the_schema_knows_the_agents_settings() -> None:
-    """``python scripts/chart_docs.py`` writes them."""
+def test_settings_schema_is_current() -> None:
+    """Regenerate with ``python scripts/chart_docs.py``."""
     assert (CHART / "values.schema.json").read_text() == chart_docs.schema()
 
 
-def test_the_templates_know_the_defaults() -> None:
-    """``python scripts/chart_docs.py`` writes them."""
+def test_defaults_file_is_current() -> None:
+    """Regenerate with ``python scripts/chart_docs.py``."""
     assert (CHART / "files" / "defaults.json").read_text() == chart_docs.defaults()
 
 
-def test_what_the_chart_owns_are_settings() -> None:
+def test_settings_managed_by_the_chart_exist() -> None:
     assert set(SETTINGS) >= chart_docs.OWNED
 
 
 def test_every_value_is_in_the_schema() -> None:
-    """Else a default would be refused, or a value could be given and misspelt."""
+    """Otherwise the schema would reject a default or accept a misspelled value."""
     schema = json.loads((CHART / "values.schema.json").read_text())
     values = yaml.safe_load((CHART / "values.yaml").read_text())
     assert list(_unknown(values, schema, schema, "")) == []
@@ -76,7 +76,7 @@ def test_versions_agree() -> None:
 
 @pytest.fixture(scope="module")
 def exported(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
-    """Names of all samples that a node's ``/metrics`` can have."""
+    """Return the names of all samples that a node's ``/metrics`` can export."""
     files = Files(tmp_path_factory.mktemp("tls"))
     files.issue()
     command = [sys.executable, "-m", "kvnode", "agent", "--dev", "--http-port=0", "--peer-port=0"]
@@ -87,8 +87,8 @@ def exported(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
         assert node.stderr is not None
         started = next(e for e in map(json.loads, node.stderr) if e["event"] == "node_started")
         address = f"http://{started['http_address']}/metrics"
-        with urllib.request.urlopen(address, timeout=10) as answer:
-            text = answer.read().decode()
+        with urllib.request.urlopen(address, timeout=10) as response:
+            text = response.read().decode()
     finally:
         node.kill()
         node.wait()
@@ -104,7 +104,7 @@ def exported(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
 
 @pytest.mark.slow
 def test_alerts_and_dashboard_use_metrics_that_exist(exported: set[str]) -> None:
-    """An alert on a metric that nobody exports never fires."""
+    """An alert on a metric that is not exported never fires."""
     objects = render("helm-4", RULES)
     alerts = [
         r["expr"] for g in the(objects, "PrometheusRule")["spec"]["groups"] for r in g["rules"]
@@ -113,13 +113,13 @@ def test_alerts_and_dashboard_use_metrics_that_exist(exported: set[str]) -> None
     panels = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     assert len(alerts) > 10
     assert len(panels) > 20
-    # Names stand before a selector; in quotes are label values, among them the pods' names.
+    # Match only names that precede a selector, because label values include pod names.
     used = set(re.findall(r"\b((?:kvnode|process)_\w+)\{", " ".join(alerts + panels)))
     assert used - exported == set()
 
 
 def test_the_dashboard_names_nodes_outside_kubernetes_too() -> None:
-    """Prometheus gives each target an ``instance``; ``pod`` is known in Kubernetes only."""
+    """Prometheus gives every target an ``instance`` label, but ``pod`` exists only on Kubernetes."""
     text = (CHART / "dashboards" / "kvnode.json").read_text()
     assert text.count("{{pod}}") == text.count("{{pod}} {{instance}}") > 10
     assert "by (pod)" not in text
@@ -127,7 +127,7 @@ def test_the_dashboard_names_nodes_outside_kubernetes_too() -> None:
 
 @pytest.fixture
 def rules(tmp_path: Path) -> Path:
-    """The chart's rules as Prometheus reads them."""
+    """Write the chart's alerts to a Prometheus rule file and return its path."""
     rule = {"enabled": True, "backupMaxAgeSeconds": 1800}
     values = {"metrics": {"prometheusRule": rule}, "backup": {"enabled": True}}
     groups = the(render("helm-4", values), "PrometheusRule")["spec"]["groups"]
@@ -136,7 +136,7 @@ def rules(tmp_path: Path) -> Path:
     return path
 
 
-def test_promtool_takes_the_alerts(rules: Path) -> None:
+def test_promtool_accepts_the_alerts(rules: Path) -> None:
     done = run("promtool", "check", "rules", str(rules))
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -146,8 +146,8 @@ BACKUP_0 = 'kvnode_backup_last_success_timestamp_seconds{pod="kvnode-0"}'
 BACKUP_1 = 'kvnode_backup_last_success_timestamp_seconds{pod="kvnode-1"}'
 JOB = 'kube_cronjob_status_%s{cronjob="kvnode-backup"}'
 SCHEDULED = LEADS | {JOB % "last_schedule_time": "60x90", JOB % "active": "0x90"}
-STORIES: dict[str, tuple[dict[str, str], str, set[str]]] = {
-    # What is measured (one value each minute, x: for how long), after how long, what fires then.
+SCENARIOS: dict[str, tuple[dict[str, str], str, set[str]]] = {
+    # (series with one sample per minute, evaluation time, alerts expected to fire)
     "a healthy cluster": (
         {
             'kvnode_raft_is_leader{pod="kvnode-0"}': "1x90",
@@ -161,7 +161,7 @@ STORIES: dict[str, tuple[dict[str, str], str, set[str]]] = {
         "80m",
         set(),
     ),
-    "nobody leads": (
+    "no leader": (
         {
             'kvnode_raft_is_leader{pod="kvnode-0"}': "0x10",
             'kvnode_raft_is_leader{pod="kvnode-1"}': "0x10",
@@ -170,7 +170,7 @@ STORIES: dict[str, tuple[dict[str, str], str, set[str]]] = {
         "5m",
         {"KvnodeNoLeader", "KvnodeNodeWithoutLeader"},
     ),
-    "nobody can be scraped": ({}, "5m", {"KvnodeNoLeader"}),
+    "no pod can be scraped": ({}, "5m", {"KvnodeNoLeader"}),
     "one of three is gone": (
         {
             'kvnode_raft_is_leader{pod="kvnode-0"}': "1x30",
@@ -230,7 +230,7 @@ STORIES: dict[str, tuple[dict[str, str], str, set[str]]] = {
         "40m",
         {"KvnodeMajorityOnOneHost"},
     ),
-    "two of four pods on one host, without which two are no majority": (
+    "two of four pods on one host, whose loss leaves no quorum": (
         {
             'kvnode_raft_is_leader{pod="kvnode-0"}': "1x90",
             'kube_pod_info{pod="kvnode-0",node="a"}': "1x90",
@@ -293,11 +293,11 @@ STORIES: dict[str, tuple[dict[str, str], str, set[str]]] = {
 
 @pytest.mark.slow
 def test_alerts_fire_when_they_should(rules: Path, tmp_path: Path) -> None:
-    """Prometheus' own evaluation of small stories."""
+    """Evaluate the scenarios with promtool."""
     groups = yaml.safe_load(rules.read_text())["groups"]
     names = [rule["alert"] for group in groups for rule in group["rules"]]
     cases = []
-    for series, _, _ in STORIES.values():
+    for series, _, _ in SCENARIOS.values():
         named = {
             name.replace("{", '{namespace="default",'): values for name, values in series.items()
         }
@@ -305,8 +305,8 @@ def test_alerts_fire_when_they_should(rules: Path, tmp_path: Path) -> None:
             "interval": "1m",
             "input_series": [{"series": name, "values": values} for name, values in named.items()],
         })  # fmt: skip
-    # Only the names matter here, so each alert is asked whether any of it fires.
-    for case, (_, moment, firing) in zip(cases, STORIES.values(), strict=True):
+    # Only alert names matter here, so check whether any instance of each alert fires.
+    for case, (_, moment, firing) in zip(cases, SCENARIOS.values(), strict=True):
         case["promql_expr_test"] = [
             {
                 "expr": f'count by (alertname) (ALERTS{{alertstate="firing",alertname="{name}"}})',

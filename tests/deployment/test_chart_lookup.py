@@ -1,4 +1,4 @@
-"""What the chart takes over from the release that is there: it asks a stand-in of the API server."""
+"""Tests of the state that the chart reads from an existing release, using a fake API server."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ VALUES: dict[str, Any] = {
     "readReplicas": {"enabled": True, "autoscaling": {"enabled": True}},
     "backup": {"enabled": True},
 }
-PLACE = "/apis/apps/v1/namespaces/default/statefulsets"
+STATEFULSETS = "/apis/apps/v1/namespaces/default/statefulsets"
 CLAIMS = "/api/v1/namespaces/default/persistentvolumeclaims"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 ACL: dict[str, Any] = {"acl": {"enabled": True}}
 
 
 def owned(name: str) -> dict[str, Any]:
-    """Return the metadata of an object of the release that its name begins with."""
+    """Return Helm's ownership metadata for an object whose name starts with its release name."""
     return {
         "name": name,
         "labels": {"app.kubernetes.io/managed-by": "Helm"},
@@ -60,7 +60,7 @@ def config_map(name: str, annotations: dict[str, str]) -> dict[str, Any]:
 
 
 def discovery(objects: Sequence[Object]) -> dict[str, Any]:
-    """Return what an API server with the kinds of these objects says about itself."""
+    """Return the discovery responses of an API server that supports the kinds of ``objects``."""
     kinds = sorted({(o["apiVersion"], o["kind"]) for o in objects})
     versions = {
         version: {"groupVersion": version, "version": version.rpartition("/")[2]}
@@ -71,7 +71,7 @@ def discovery(objects: Sequence[Object]) -> dict[str, Any]:
         for name, version in versions.items()
         if "/" in name
     ]
-    answers: dict[str, Any] = {
+    responses: dict[str, Any] = {
         "/version": {"major": "1", "minor": "36", "gitVersion": "v1.36.2"},
         "/api": {"kind": "APIVersions", "versions": ["v1"]},
         "/apis": {"kind": "APIGroupList", "groups": groups},
@@ -83,19 +83,21 @@ def discovery(objects: Sequence[Object]) -> dict[str, Any]:
             if of == version
         ]
         path = f"/apis/{version}" if "/" in version else f"/api/{version}"
-        answers[path] = {
+        responses[path] = {
             "kind": "APIResourceList", "groupVersion": version, "resources": resources,
         }  # fmt: skip
-    return answers
+    return responses
 
 
 class Handler(BaseHTTPRequestHandler):
-    answers: ClassVar[dict[str, Any]] = {}
+    responses: ClassVar[dict[str, Any]] = {}
 
     def do_GET(self) -> None:
-        answer = self.answers.get(self.path.partition("?")[0])
-        body = json.dumps(answer or {"kind": "Status", "code": 404, "reason": "NotFound"}).encode()
-        self.send_response(200 if answer else 404)
+        response = self.responses.get(self.path.partition("?")[0])
+        body = json.dumps(
+            response or {"kind": "Status", "code": 404, "reason": "NotFound"}
+        ).encode()
+        self.send_response(200 if response else 404)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -107,10 +109,10 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture(scope="module")
 def api() -> Iterator[str]:
-    Handler.answers = discovery(render("helm-4", VALUES, release="kv")) | {
-        f"{PLACE}/kv-kvnode": stateful("kv-kvnode", 5),
-        f"{PLACE}/kv-kvnode-read": stateful("kv-kvnode-read", 3),
-        f"{PLACE}/2kv-kvnode": stateful("2kv-kvnode", 3),
+    Handler.responses = discovery(render("helm-4", VALUES, release="kv")) | {
+        f"{STATEFULSETS}/kv-kvnode": stateful("kv-kvnode", 5),
+        f"{STATEFULSETS}/kv-kvnode-read": stateful("kv-kvnode-read", 3),
+        f"{STATEFULSETS}/2kv-kvnode": stateful("2kv-kvnode", 3),
         f"{CONFIG_MAPS}/old-kvnode-bootstrap": config_map("old-kvnode-bootstrap", {}),
         f"{CONFIG_MAPS}/acl-kvnode-bootstrap": config_map(
             "acl-kvnode-bootstrap",
@@ -137,14 +139,14 @@ def upgraded(
 
 
 @pytest.mark.parametrize("name", HELMS)
-def test_the_present_number_of_pods_and_the_class_of_claims_stay(name: str, api: str) -> None:
-    """``kubectl scale`` and the autoscaler change the one; nobody can change the other."""
+def test_upgrade_keeps_the_replica_count_and_storage_class(name: str, api: str) -> None:
+    """``kubectl scale`` and the autoscaler change the count, and the class is immutable."""
     objects = upgraded(name, api, "kv", VALUES)
     voters = the(objects, "StatefulSet", "kv-kvnode")["spec"]
     assert voters["replicas"] == 5
     assert "storageClassName" not in voters["volumeClaimTemplates"][0]["spec"]
     assert the(objects, "StatefulSet", "kv-kvnode-read")["spec"]["replicas"] == 3
-    # Made with the class that is still the global one, other than the voters'.
+    # Unlike the voters' claims, this one was created with the current global class.
     backup = the(objects, "PersistentVolumeClaim", "kv-kvnode-backup")
     assert backup["spec"]["storageClassName"] == "fast"
 
@@ -172,7 +174,7 @@ def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
     assert ("kvnode/peer-secret" in recorded.get("annotations", {})) is has_secret
 
 
-def test_a_claim_that_was_made_without_the_global_class_goes_on_without(api: str) -> None:
+def test_existing_claim_does_not_adopt_the_global_storage_class(api: str) -> None:
     values = {"persistence": {"mode": "shared"}, "global": {"storageClass": "fast"}}
     made = the(upgraded("helm-4", api, "kv", values), "PersistentVolumeClaim", "kv-kvnode-data")
     assert "storageClassName" not in made["spec"]
@@ -180,6 +182,6 @@ def test_a_claim_that_was_made_without_the_global_class_goes_on_without(api: str
 
 @pytest.mark.slow
 def test_a_release_whose_name_begins_with_a_digit_keeps_its_pods(api: str) -> None:
-    """Version 0.1.0 named them so, and Kubernetes 1.36 takes such names of Services."""
+    """Chart 0.1.0 kept the leading digit, and Kubernetes 1.36 accepts such Service names."""
     assert the(upgraded("helm-4", api, "2kv", {}), "StatefulSet", "2kv-kvnode")
     assert the(upgraded("helm-4", api, "4096", {}), "StatefulSet", "kvnode-4096")

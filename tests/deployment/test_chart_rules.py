@@ -1,4 +1,4 @@
-"""Every object that the chart makes passes the API server's own rules, whatever the values are."""
+"""Rendered objects pass the API server's validation rules for many combinations of values."""
 
 from __future__ import annotations
 
@@ -80,36 +80,36 @@ ALL: dict[str, Any] = {
     ],
     "statefulSetAnnotations": {"reloader.stakater.com/auto": "true"},
 }  # fmt: skip
-"""Every feature at once."""
+"""Values that enable every feature."""
 RELEASES = ("kv", "my.release", "1st", "r" * 48 + ".kv-x")
 
 
 @functools.cache
 def everything(release: str) -> list[Object]:
-    """All features on, for a release of this name."""
+    """Render a release with every feature enabled."""
     return render("helm-4", ALL, release=release)
 
 
 @pytest.mark.parametrize("name", sampled(SETS))
-def test_each_set_of_values_keeps_the_rules(name: str) -> None:
+def test_each_value_set_passes_validation(name: str) -> None:
     assert problems(rendered("helm-4", name)) == []
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_all_features_at_once_keep_the_rules(release: str) -> None:
-    """Names grow by what each object adds; 53 characters are the longest that Helm takes."""
+def test_all_features_together_pass_validation(release: str) -> None:
+    """Objects add suffixes to the release name, which Helm limits to 53 characters."""
     objects = everything(release)
     assert problems(objects) == []
     assert len({o["kind"] for o in objects}) >= 18
 
 
 @pytest.mark.slow
-def test_all_features_at_once_fit_the_schemas() -> None:
+def test_all_features_together_match_the_schemas() -> None:
     assert schema_errors(everything("kv"), "1.37") == []
 
 
 def test_two_renderings_are_equal() -> None:
-    """Nothing random and no time: Argo CD compares them."""
+    """Argo CD compares renderings, so they must not contain random values or timestamps."""
     text = yaml.safe_dump(ALL)
     done = helm("helm-4", ("template", "kv", "--namespace", "default"), text)
     again = sorted(
@@ -119,7 +119,7 @@ def test_two_renderings_are_equal() -> None:
     assert again == everything("kv")
 
 
-def test_an_entry_of_the_users_replaces_the_charts() -> None:
+def test_user_entries_replace_the_charts_entries() -> None:
     spec = voters(everything("kv"))["spec"]["template"]["spec"]
     container = spec["containers"][0]
     variables = {variable["name"]: variable.get("value") for variable in container["env"]}
@@ -145,8 +145,8 @@ def test_global_values_and_openshift_reach_every_pod() -> None:
     assert "nodeSelector" not in pod
 
 
-def test_a_parent_chart_can_switch_it_on_and_off(tmp_path: Path) -> None:
-    """Helm hands ``condition: kvnode.enabled`` and ``global`` over as values."""
+def test_parent_chart_can_enable_and_disable_the_chart(tmp_path: Path) -> None:
+    """Helm passes ``kvnode.enabled`` and ``global`` to the subchart as values."""
     shutil.copytree(CHART, tmp_path / "charts" / "kvnode")
     version = yaml.safe_load((CHART / "Chart.yaml").read_text())["version"]
     needed = {"name": "kvnode", "version": version, "condition": "kvnode.enabled"}
@@ -163,8 +163,8 @@ def test_a_parent_chart_can_switch_it_on_and_off(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("tls", [{"enabled": False}, {"enabled": True}])
-def test_proxies_speak_as_the_pods_do(tls: dict[str, Any]) -> None:
-    """Plain HTTP to a port with TLS is answered with 400."""
+def test_proxies_use_the_same_protocol_as_the_pods(tls: dict[str, Any]) -> None:
+    """A plain HTTP request to a TLS port gets status 400."""
     objects = render("helm-4", ALL | {"tls": tls})
     annotations = the(objects, "Ingress")["metadata"].get("annotations", {})
     spoken = annotations.get("nginx.ingress.kubernetes.io/backend-protocol")
@@ -179,7 +179,7 @@ def test_pods_listen_in_both_families_where_the_services_have_them() -> None:
 
 
 def empty(defaults: dict[str, Any]) -> dict[str, Any]:
-    """The same keys, each with nothing behind it; without maps that this would clear."""
+    """Return the same keys with null values, omitting the maps that null would clear."""
     return {
         key: empty(value) if isinstance(value, dict) and "" not in value else None
         for key, value in defaults.items()
@@ -189,9 +189,9 @@ def empty(defaults: dict[str, Any]) -> dict[str, Any]:
 
 @pytest.mark.slow
 def test_an_empty_key_is_the_default() -> None:
-    """``podAnnotations:`` with nothing below deletes the key; the result is the one without it."""
+    """An empty key such as ``podAnnotations:`` renders the same as an absent one."""
     defaults = json.loads(chart_docs.defaults())
-    kept = {"resources", "podSecurityContext", "securityContext"}  # there it means: none
+    kept = {"resources", "podSecurityContext", "securityContext"}  # an empty key clears these
     assert render("helm-4", empty(defaults)) == render("helm-4")
     assert render("helm-4", dict.fromkeys(defaults.keys() - kept)) == render("helm-4")
     bare = voters(render("helm-4", dict.fromkeys(kept)))["spec"]["template"]["spec"]
@@ -199,8 +199,8 @@ def test_an_empty_key_is_the_default() -> None:
     assert not {"resources", "securityContext"} & bare["containers"][0].keys()
 
 
-def test_the_rules_find_what_the_api_server_refuses() -> None:
-    """Else the tests above would prove nothing."""
+def test_validation_rules_detect_invalid_objects() -> None:
+    """Without this check, the tests above could pass vacuously."""
     objects = copy.deepcopy(everything("kv"))
     stateful, service = voters(objects), the(objects, "Service", "kv-kvnode")
     container = stateful["spec"]["template"]["spec"]["containers"][0]
@@ -212,8 +212,8 @@ def test_the_rules_find_what_the_api_server_refuses() -> None:
     service["metadata"]["labels"]["a"] = "no label!"
     found = " ".join(problems(objects))
     for words in (
-        '["POD_NAME"] twice', "POD_NAME is no text", "'1gb'", "no volume nowhere", "53 characters",
-        "loadBalancerSourceRanges of a ClusterIP", "'no label!' is no label",
+        '["POD_NAME"] twice', "POD_NAME is not a string", "'1gb'", "no volume nowhere", "53 characters",
+        "loadBalancerSourceRanges of a ClusterIP", "'no label!' is not a valid label",
     ):  # fmt: skip
         assert words in found, words
 
@@ -221,5 +221,5 @@ def test_the_rules_find_what_the_api_server_refuses() -> None:
 @pytest.mark.parametrize(
     ("text", "number"), [("100m", 0.1), ("1Gi", 1 << 30), ("1E", 1e18), ("1e3", 1000), (2, 2)]
 )
-def test_quantities(text: Any, number: float) -> None:
+def test_quantities_are_parsed(text: Any, number: float) -> None:
     assert amount(text) == pytest.approx(number)

@@ -1,4 +1,4 @@
-"""The image, built from the tree and run as the chart's pods are: same user, mounts, arguments, DNS."""
+"""Run the built image with the chart's user, mounts, arguments and DNS settings."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def image() -> None:
 
 
 class Cluster:
-    """A StatefulSet's pods, and the controller's part in their lives."""
+    """The pods of a StatefulSet, started and stopped as its controller would."""
 
     def __init__(self, world: World, net: Network, name: str) -> None:
         self.world, self.net, self.name = world, net, name
@@ -61,7 +61,7 @@ class Cluster:
         self.publish()
 
     def publish(self) -> None:
-        """Show DNS who is there, ready or not."""
+        """Publish all pods in DNS, including unready ones."""
         self.net.publish({pod.name: pod.address for pod in self.pods.values()})
 
     def stop(self, ordinal: int) -> int:
@@ -71,14 +71,14 @@ class Cluster:
         return code
 
     def ready(self, *ordinals: int) -> None:
-        """Wait until these are Ready; say what they lack when they are not."""
+        """Wait until these pods are ready. On timeout, report the readiness response and the log."""
         for ordinal in ordinals or tuple(self.pods):
             pod = self.pods[ordinal]
             try:
                 until(pod.is_ready, READY_S, f"{pod.name} to be ready")
             except AssertionError as error:
-                said = pod.http("/health/ready")[1]
-                raise AssertionError(f"{error}\n{said}\n{pod.logs()[-6000:]}") from error
+                output = pod.http("/health/ready")[1]
+                raise AssertionError(f"{error}\n{output}\n{pod.logs()[-6000:]}") from error
 
     def members(self, ordinal: int = 0) -> dict[str, bool]:
         """Name of each member and whether it votes."""
@@ -107,12 +107,12 @@ def cluster(world: World, service: str, name: str) -> Iterator[Cluster]:
 
 @pytest.fixture
 def chart(tmp_path: Path) -> Iterator[Cluster]:
-    """The chart's default cluster; no pod is started."""
+    """Provide the chart's default cluster with no pods started."""
     with cluster(World(render("helm-4"), tmp_path), "kvnode-headless", "kvnode") as made:
         yield made
 
 
-def test_the_image_is_small_and_nobody_is_root() -> None:
+def test_image_is_small_and_does_not_run_as_root() -> None:
     sizes = [
         int(podman("image", "inspect", "--format", "{{.Size}}", name).stdout)
         for name in (IMAGE, "docker.io/library/python:3.13-slim")
@@ -128,8 +128,8 @@ def test_the_image_is_small_and_nobody_is_root() -> None:
         assert found.returncode != 0, f"{word} is in the image"
 
 
-def test_without_arguments_it_is_a_node_to_try_out() -> None:
-    """As Consul's image: ``docker run IMAGE``."""
+def test_image_runs_a_development_node_without_arguments() -> None:
+    """``docker run IMAGE`` behaves like Consul's image."""
     with network() as net:
         pod = Pod("try", net, [], [])
         try:
@@ -143,8 +143,8 @@ def test_without_arguments_it_is_a_node_to_try_out() -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 5])
-def test_first_boot_of_other_sizes(replicas: int, tmp_path: Path) -> None:
-    """No init Job; the pods run before DNS knows any of them."""
+def test_clusters_of_one_and_five_bootstrap(replicas: int, tmp_path: Path) -> None:
+    """There is no init Job, and the pods start before DNS lists any of them."""
     objects = render("helm-4", {"replicas": replicas})
     with cluster(World(objects, tmp_path), "kvnode-headless", "kvnode") as made:
         made.start(*range(replicas))
@@ -154,10 +154,10 @@ def test_first_boot_of_other_sizes(replicas: int, tmp_path: Path) -> None:
         assert found == [200] * replicas
 
 
-def test_three_empty_pods_become_a_cluster_that_survives_everything(
+def test_cluster_survives_restarts_new_addresses_and_a_lost_volume(
     chart: Cluster, tmp_path: Path
 ) -> None:
-    """First boot; ``helm test``; a rolling restart; all pods back with new addresses; one lost volume."""
+    """Also covers the first boot and ``helm test``."""
     chart.start(0, 1, 2)
     chart.ready()
     assert chart.members() == {f"kvnode-{n}": True for n in range(3)}
@@ -168,8 +168,8 @@ def test_three_empty_pods_become_a_cluster_that_survives_everything(
             2,
             1,
             0,
-        ):  # as the controller does: the highest first, the next when it is ready
-            assert chart.stop(ordinal) == 0, "the handover took too long, or failed"
+        ):  # like the controller: highest ordinal first, waiting for readiness
+            assert chart.stop(ordinal) == 0, "graceful shutdown timed out or failed"
             chart.start(ordinal)
             chart.ready(ordinal)
     assert writer.acknowledged > 10
@@ -182,13 +182,13 @@ def test_three_empty_pods_become_a_cluster_that_survives_everything(
     chart.ready()
     assert writer.lost(chart) == []
 
-    # A lost volume: a new incarnation, which replaces the old one and gets the data.
+    # After losing its volume, the pod replaces its old member and receives the data.
     chart.stop(1)
     for found in (tmp_path / "kvnode-1").glob("*-data"):
         found.rename(found.with_name("lost"))
     chart.start(1)
     chart.ready(1)
-    until(lambda: chart.members() == {f"kvnode-{n}": True for n in range(3)}, 30, "the swap")
+    until(lambda: chart.members() == {f"kvnode-{n}": True for n in range(3)}, 30, "the replacement")
     assert chart.pods[1].http("/kv/w-0?stale")[0] == 200
 
 
@@ -196,12 +196,12 @@ def run_helm_test(chart: Cluster) -> None:
     """Run the pod of ``helm test`` with its own command, environment and user."""
     done = run_job(chart.world, chart.net, "kvnode-test", the(chart.world.objects, "Pod")["spec"])
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "handed over to" in done.stdout
+    assert "transferred leadership to" in done.stdout
     assert done.stdout.endswith("kvnode works\n")
 
 
 class Writer:
-    """Writes one key after another to whichever pod is ready, as a client of the Service does."""
+    """Write keys in sequence to any available pod, like a client of the Service."""
 
     def __init__(self, chart: Cluster) -> None:
         self._chart = chart
@@ -230,16 +230,14 @@ class Writer:
             time.sleep(0.02)
 
     def lost(self, chart: Cluster) -> list[int]:
-        """Numbers that were acknowledged and are not there."""
+        """Return the numbers of the acknowledged writes that are missing."""
         pod = next(iter(chart.pods.values()))
         found = set(yaml.safe_load(pod.http("/kv/w-?keys")[1]))
         return [n for n in range(self.acknowledged) if f"w-{n}" not in found]
 
 
 def test_scaling_up_down_and_up_again(chart: Cluster) -> None:
-    """3 → 5 as ``kubectl scale`` does it, 5 → 3 as docs/operations/kubernetes.md says, and 5 with the old
-    volumes.
-    """
+    """Scale to 5, remove members manually to reach 3, then return to 5 with the old volumes."""
     chart.start(0, 1, 2)
     chart.ready()
     assert chart.pods[0].http("/kv/a", "--data-binary", "b")[0] == 200
@@ -264,9 +262,7 @@ def test_scaling_up_down_and_up_again(chart: Cluster) -> None:
 
 
 def test_scaling_to_one_and_back(chart: Cluster) -> None:
-    """docs/operations/kubernetes.md: the last but one is removed while it runs, since one of two is no
-    majority.
-    """
+    """The second member must be removed while it runs, because one of two is not a quorum."""
     chart.start(0, 1, 2)
     chart.ready()
     assert chart.pods[0].http("/kv/a", "--data-binary", "b")[0] == 200
@@ -285,10 +281,10 @@ def test_scaling_to_one_and_back(chart: Cluster) -> None:
     assert chart.pods[2].http("/kv/a")[1] == "c"
 
 
-def test_a_hand_written_consul_manifest_comes_up_with_nothing_but_the_image_changed(
+def test_consul_manifest_works_with_only_the_image_changed(
     tmp_path: Path,
 ) -> None:
-    """Pods one after another as OrderedReady starts them."""
+    """The pods start one after another, as with OrderedReady."""
     objects = parsed((ROOT / "k8s/examples/consul/consul.yaml").read_text())
     with cluster(World(objects, tmp_path), "consul", "consul") as made:
         for ordinal in range(3):
@@ -302,7 +298,7 @@ def test_a_hand_written_consul_manifest_comes_up_with_nothing_but_the_image_chan
             "true",
         )
         assert made.pods[0].execute("consul", "kv", "get", "a").strip() == "b"
-        # The addresses that it advertises are new after this; 10 s is the manifest's grace period.
+        # The pods advertise new addresses after this. The manifest's grace period is 10 s.
         for ordinal in range(3):
             assert made.pods.pop(ordinal).stop(10) == 0
         made.start(0, 1, 2)
@@ -310,8 +306,8 @@ def test_a_hand_written_consul_manifest_comes_up_with_nothing_but_the_image_chan
         assert made.pods[1].http("/kv/a") == (200, "b")
 
 
-def test_a_volume_that_cannot_be_written_is_said(chart: Cluster, tmp_path: Path) -> None:
-    """As of an NFS export for root only: the log says what is wrong, the code is not 0."""
+def test_unwritable_volume_is_reported(chart: Cluster, tmp_path: Path) -> None:
+    """On a volume that only root can write, the node logs the cause and exits with 1."""
     flags, words = flags_of(chart.world, "kvnode-0")
     (volume,) = (tmp_path / "kvnode-0").glob("*-data")
     os.chown(volume, 0, 0)
@@ -320,14 +316,14 @@ def test_a_volume_that_cannot_be_written_is_said(chart: Cluster, tmp_path: Path)
     try:
         pod.start()
         assert pod.wait() == 1
-        said = pod.logs()
-        assert "/data belongs to user 0 and group 0 with mode 0755" in said
-        assert "this process (user 10001" in said
+        output = pod.logs()
+        assert "/data belongs to user 0 and group 0 with mode 0755" in output
+        assert "this process (user 10001" in output
     finally:
         pod.remove()
 
 
-# -- with everything switched on ---------------------------------------------------------------------
+# -- TLS, peer secret, backup and restore -----------------------------------------------------------
 
 SECURE = {
     "tls": {"enabled": True},
@@ -338,7 +334,7 @@ SECURE = {
 
 
 def make_secrets(objects: list[Object], folder: Path) -> dict[str, dict[str, bytes]]:
-    """Let the chart's Job make the Secrets, with its own arguments and rights, at a stand-in API server."""
+    """Run the chart's secrets Job with its arguments and Role against a fake API server."""
     job = the(objects, "Job", "kvnode-secrets")["spec"]["template"]["spec"]
     role = the(objects, "Role", "kvnode-secrets")
     rights = {
@@ -365,8 +361,8 @@ def make_secrets(objects: list[Object], folder: Path) -> dict[str, dict[str, byt
     return asyncio.run(make())
 
 
-def test_with_tls_and_a_secret_everything_goes_on_as_before(tmp_path: Path) -> None:
-    """Boot, ``helm test``, ``kubectl exec``, backups, new addresses, and a restore into another release."""
+def test_cluster_works_with_tls_and_a_peer_secret(tmp_path: Path) -> None:
+    """Covers boot, ``helm test``, ``kubectl exec``, backups, new addresses and a restore."""
     objects = render("helm-4", SECURE)
     backups = tmp_path / "backups"
     world = World(objects, tmp_path, make_secrets(objects, tmp_path / "api"), {"backups": backups})
@@ -374,7 +370,7 @@ def test_with_tls_and_a_secret_everything_goes_on_as_before(tmp_path: Path) -> N
     ca = tmp_path / "ca.crt"
     ca.write_bytes(world.secrets["kvnode-tls"]["ca.crt"])
 
-    def ask(pod: Pod, path: str, *words: str) -> tuple[int, str]:
+    def request(pod: Pod, path: str, *words: str) -> tuple[int, str]:
         done = pod.network.inside(
             str(program("curl")), "--silent", "--max-time", "20", "--write-out", "\n%{http_code}", *words,
             "--cacert", str(ca), "--resolve", f"kvnode:8500:{pod.address}", f"https://kvnode:8500{path}",
@@ -387,8 +383,8 @@ def test_with_tls_and_a_secret_everything_goes_on_as_before(tmp_path: Path) -> N
         made.start(0, 1, 2)
         made.ready()
         assert made.members() == {f"kvnode-{n}": True for n in range(3)}
-        assert ask(made.pods[0], "/kv/a", "--data-binary", "b")[0] == 200
-        assert ask(made.pods[2], "/kv/a") == (200, "b")
+        assert request(made.pods[0], "/kv/a", "--data-binary", "b")[0] == 200
+        assert request(made.pods[2], "/kv/a") == (200, "b")
         assert made.pods[1].http("/kv/a")[0] in (0, 400), "plain HTTP on the TLS port"
         run_helm_test(made)
 
@@ -396,7 +392,7 @@ def test_with_tls_and_a_secret_everything_goes_on_as_before(tmp_path: Path) -> N
         for _ in range(3):
             done = run_job(world, made.net, "backup", job["template"]["spec"])
             assert done.returncode == 0, done.stdout + done.stderr
-            second = int(time.time())  # the file's name is the second
+            second = int(time.time())  # snapshot names have a resolution of one second
             until(lambda second=second: time.time() >= second + 1, 5, "another second")
         kept = sorted(backups.glob("*.snap"))
         assert len(kept) == 2
@@ -407,9 +403,9 @@ def test_with_tls_and_a_secret_everything_goes_on_as_before(tmp_path: Path) -> N
         made.publish()
         made.start(0, 1, 2)
         made.ready()
-        assert ask(made.pods[1], "/kv/a") == (200, "b")
+        assert request(made.pods[1], "/kv/a") == (200, "b")
 
-    # Another release, empty: restored from the newest file, and not a second time.
+    # A new, empty release restores the newest snapshot, and does so only once.
     other = World(objects, tmp_path / "other", world.secrets, {"backups": backups})
     restore = the(objects, "Job", "kvnode-restore")["spec"]["template"]["spec"]
     with cluster(other, "kvnode-headless", "kvnode") as made:
@@ -417,17 +413,17 @@ def test_with_tls_and_a_secret_everything_goes_on_as_before(tmp_path: Path) -> N
         made.ready()
         done = run_job(other, made.net, "restore", restore)
         assert done.returncode == 0, done.stdout + done.stderr
-        assert ask(made.pods[2], "/kv/a") == (200, "b")
+        assert request(made.pods[2], "/kv/a") == (200, "b")
         done = run_job(other, made.net, "restore", restore)
-        assert (done.returncode, "restored already" in done.stdout) == (0, True), done.stderr
-        assert ask(made.pods[2], "/kv/kvnode/restored", "-X", "DELETE")[0] == 200
+        assert (done.returncode, "already restored" in done.stdout) == (0, True), done.stderr
+        assert request(made.pods[2], "/kv/kvnode/restored", "-X", "DELETE")[0] == 200
         done = run_job(other, made.net, "restore", restore)
         assert done.returncode == 1
-        assert "holds keys already" in done.stderr
+        assert "already has keys" in done.stderr
 
 
-def test_the_load_test_job_says_what_it_measured(chart: Cluster) -> None:
-    """k8s/load-test against the chart's cluster, shortened."""
+def test_load_test_job_reports_its_results(chart: Cluster) -> None:
+    """Run a shortened k8s/load-test against the chart's cluster."""
     job = the(parsed((ROOT / "k8s/load-test/job.yaml").read_text()), "Job")
     spec = job["spec"]["template"]["spec"]
     container = spec["containers"][0]

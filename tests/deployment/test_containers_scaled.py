@@ -1,4 +1,4 @@
-"""The image as the chart runs it, scaled down: its own arguments, mounts and Role against an API server."""
+"""Scale down containers that use the chart's arguments, mounts and Role, with a fake API server."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ PORT = 6443
 
 
 def rights(objects: list[Object]) -> set[tuple[str, str, str]]:
-    """What the chart's Role allows, as the stand-in understands it."""
+    """Convert the chart's Role to the permissions of the fake API server."""
     return {
         (verb, resource, name)
         for rule in the(objects, "Role")["rules"]
@@ -50,7 +50,7 @@ def rights(objects: list[Object]) -> set[tuple[str, str, str]]:
 
 
 def listening(net: Network) -> socket.socket:
-    """A socket on the bridge's side, for a server in this process."""
+    """Return a listening socket in the bridge's namespace, for a server in this process."""
     home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
         enter_network(f"/proc/{net.hub.pid}/ns/net")
@@ -66,7 +66,7 @@ def listening(net: Network) -> socket.socket:
 
 @contextmanager
 def api_server(net: Network, folder: Path) -> Iterator[ApiServer]:
-    """The stand-in for the API server, at the cluster's edge, in a thread of its own."""
+    """Run the fake API server on the bridge, in its own thread."""
     made = ApiServer(folder, names=[f"{SUBNET}.1"])
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
@@ -81,8 +81,8 @@ def api_server(net: Network, folder: Path) -> Iterator[ApiServer]:
         loop.close()
 
 
-def test_members_go_with_their_pods_in_one_step_and_come_back(tmp_path: Path) -> None:
-    """3 → 1 → 3, as ``kubectl scale`` does it."""
+def test_scaling_down_in_one_step_removes_members_and_they_rejoin(tmp_path: Path) -> None:
+    """Scale from 3 to 1 and back to 3, as ``kubectl scale`` does."""
     build_image()
     world = World(render("helm-4"), tmp_path)
     pods: dict[int, Pod] = {}

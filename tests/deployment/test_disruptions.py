@@ -1,4 +1,4 @@
-"""What pods live through: restarts, new addresses, ill DNS, lost volumes, two pods of one name."""
+"""Pods survive restarts, new addresses, DNS failures, lost volumes and duplicate pod names."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = [
     pytest.mark.skipif(bool(lacks_statefulsets()), reason=lacks_statefulsets() or "machines"),
 ]
 NAMES = [f"{NAME}-{n}" for n in range(3)]
-LEADER = "whoever leads"
+LEADER = "the current leader"
 
 
 async def first_boot(made: StatefulSet, replicas: int) -> None:
@@ -38,10 +38,10 @@ async def first_boot(made: StatefulSet, replicas: int) -> None:
     await made.become(*range(replicas))
 
 
-async def test_a_rolling_restart_under_load_loses_nothing_and_hands_over_each_time(
+async def test_rolling_restart_under_load_transfers_leadership_and_loses_no_writes(
     tmp_path: Path,
 ) -> None:
-    """The highest ordinal first, each when the one before is ready; whoever leads hands over."""
+    """Restart from the highest ordinal down, waiting for readiness, and finally the leader."""
     async with statefulset(tmp_path, 3, replicas=3) as made:
         async with Writers(made.cluster, 4, "w") as writers:
             await writers.first_after(0.0, 10.0)
@@ -53,27 +53,27 @@ async def test_a_rolling_restart_under_load_loses_nothing_and_hands_over_each_ti
 
 
 async def restart(made: StatefulSet, name: str, writers: Writers) -> list[str]:
-    """Restart a pod, or whoever leads, and say what was not as smooth as it should be."""
+    """Restart a pod, or the current leader, and return the disruptions that this caused."""
     leader = await made.cluster.lab_leader()
     node = leader if name == LEADER else made.pods[name]
     began = time.monotonic()
-    by_time_out = len(made.cluster.events("became_pre_candidate"))
+    elections_before = len(made.cluster.events("became_pre_candidate"))
     assert await made.stop(node.name) == [0]
     trouble = []
     if node is leader and not events(node, "transfer_started"):
-        trouble.append("it left without handing over")
+        trouble.append("the leader stopped without transferring leadership")
     made.start_names([node.name])
     await made.ready()
-    if len(made.cluster.events("became_pre_candidate")) > by_time_out:
-        trouble.append("an election by time-out instead of a hand-over")
+    if len(made.cluster.events("became_pre_candidate")) > elections_before:
+        trouble.append("an election timeout instead of a leadership transfer")
     gap = writers.longest_gap(began)
     if gap >= 2.0:
         trouble.append(f"nothing was written for {gap:.1f} s")
     return trouble
 
 
-async def test_all_pods_gone_and_back_with_new_addresses(tmp_path: Path) -> None:
-    """While DNS still tells the old ones, then some, then all."""
+async def test_cluster_recovers_when_all_pods_get_new_addresses(tmp_path: Path) -> None:
+    """DNS returns the old addresses first, then some of the new ones, then all."""
     async with statefulset(tmp_path, 3, replicas=3) as made:
         async with Writers(made.cluster, 4, "w") as writers:
             await writers.first_after(0.0, 10.0)
@@ -86,9 +86,9 @@ async def test_all_pods_gone_and_back_with_new_addresses(tmp_path: Path) -> None
             node.start()
             made.pods[name] = node
         made._list()
-        made.publish(NAMES, **old)  # stale: nobody lives there any more
-        said = await made.until_says(made[0], "not ready: leader")
-        assert "no leader" in said
+        made.publish(NAMES, **old)  # stale: these addresses are no longer in use
+        output = await made.until_says(made[0], "not ready: leader")
+        assert "no leader" in output
         made.publish(NAMES[:2])  # partial
         await made.ready(0, 1)
         made.publish(NAMES)
@@ -98,8 +98,8 @@ async def test_all_pods_gone_and_back_with_new_addresses(tmp_path: Path) -> None
             check_kept(writers, await made.cluster.dump(node, "w/"))
 
 
-async def test_addresses_that_changed_hands_lead_nobody_astray(tmp_path: Path) -> None:
-    """DNS gives each pod the address that another one has now: whoever answers there says who it is."""
+async def test_swapped_addresses_do_not_confuse_peers(tmp_path: Path) -> None:
+    """DNS maps each pod to another pod's address, but peers identify themselves on connecting."""
     async with statefulset(tmp_path, 3, replicas=3) as made:
         await made.cluster.write(made[0], "a", "1")
         addresses = [made[n].machine.address for n in range(3)]
@@ -117,8 +117,8 @@ async def test_addresses_that_changed_hands_lead_nobody_astray(tmp_path: Path) -
         assert not [e for n in NAMES for e in made.pods[n].events("cluster_founded")][1:]
 
 
-async def test_a_first_boot_while_dns_is_silent_empty_and_partial(tmp_path: Path) -> None:
-    """Two of three are not three: nothing is founded before all have answered each other."""
+async def test_bootstrap_waits_while_dns_is_down_empty_or_partial(tmp_path: Path) -> None:
+    """The cluster bootstraps only after all three nodes have contacted each other."""
     async with statefulset(tmp_path, 3) as made:
         made.api.statefulset(NAME, 3)
         made.silence()
@@ -126,8 +126,8 @@ async def test_a_first_boot_while_dns_is_silent_empty_and_partial(tmp_path: Path
             made.pods[name] = made.pod(name, expect=3)
             made.pods[name].start()
         made._list()
-        said = await made.until_says(made[0], "NetworkPolicy")
-        assert "port 53 over UDP and TCP" in said
+        output = await made.until_says(made[0], "NetworkPolicy")
+        assert "port 53 over UDP and TCP" in output
         assert events(made[0], "discovery_found_nobody")
         assert (await made.says(made[0], "/health/live"))[0] == 200
         made.publish([])
@@ -144,7 +144,7 @@ async def test_a_first_boot_while_dns_is_silent_empty_and_partial(tmp_path: Path
             event for node in made.pods.values() for event in events(node, "cluster_founded")
         ]
         assert len(founded) == 1
-        # DNS ill later on costs nothing, and is said.
+        # A later DNS outage is reported but does not affect writes.
         made.silence()
         await made.stop(NAMES[2])
         made.silence()
@@ -155,10 +155,10 @@ async def test_a_first_boot_while_dns_is_silent_empty_and_partial(tmp_path: Path
         await made.cluster.write(made[0], "a", "1")
 
 
-async def test_first_boots_of_one_and_five_and_a_late_pod_with_the_licence_to_found(
+async def test_late_pods_with_bootstrap_expect_do_not_create_a_second_cluster(
     tmp_path: Path,
 ) -> None:
-    """Consul's manifests give -bootstrap-expect to every pod, also to those added later."""
+    """Consul manifests pass -bootstrap-expect to every pod, including those added later."""
     async with statefulset(tmp_path, 5) as made:
         await first_boot(made, 5)
         await made.cluster.write(made[4], "a", "1")
@@ -166,7 +166,7 @@ async def test_first_boots_of_one_and_five_and_a_late_pod_with_the_licence_to_fo
     async with statefulset(tmp_path / "one", 3) as made:
         await first_boot(made, 1)
         made.kill(NAMES[0])
-        # The whole cluster is down, and two new, empty pods that may each found one of 1.
+        # With the whole cluster down, start two empty pods that each expect a cluster of one.
         made.start(1, 2, expect=1)
         await made.until_says(made[1], "is not among the 1 pods")
         assert not made[1].events("cluster_founded")
@@ -174,10 +174,10 @@ async def test_first_boots_of_one_and_five_and_a_late_pod_with_the_licence_to_fo
         await made.become(0, 1, 2)
 
 
-async def test_a_wiped_volume_comes_back_through_a_learner(tmp_path: Path) -> None:
+async def test_pod_with_a_wiped_volume_rejoins(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 3, replicas=3) as made:
         await made.cluster.write(made[0], "a", "1")
-        made.kill(NAMES[0])  # the one that founded the cluster, with its licence to found
+        made.kill(NAMES[0])  # this pod bootstrapped the cluster and still has bootstrap_expect
         made._known[NAMES[0]].wipe()
         made.start(0, expect=3)
         await made.ready()
@@ -186,22 +186,22 @@ async def test_a_wiped_volume_comes_back_through_a_learner(tmp_path: Path) -> No
         assert len(made._known[NAMES[0]].events("cluster_founded")) <= 1
 
 
-async def test_a_second_pod_of_the_same_name_waits_for_the_first_one_to_be_gone(
+async def test_duplicate_pod_cannot_start_until_the_first_exits(
     tmp_path: Path,
 ) -> None:
-    """A force-deleted pod that still runs, on a file system both can write to."""
+    """A force-deleted pod is still running, on a file system that both pods can write."""
     async with statefulset(tmp_path, 4, replicas=3) as made:
         old = made[2]
         others = [made[0].machine, made[1].machine, made.lab.clients]
         made.lab.network.cut([old.machine], others)
         newcomer = second_pod(made, old)
         newcomer.start()
-        await eventually(lambda: not newcomer.is_running, "it starts beside the old one")
+        await eventually(lambda: not newcomer.is_running, "the duplicate pod did not exit")
         assert newcomer.process is not None
         assert newcomer.process.returncode == 1
-        said = newcomer.log.read_text()
-        assert "is in use by process" in said
-        assert "stop the other process" in said
+        output = newcomer.log.read_text()
+        assert "is in use by process" in output
+        assert "stop the other process" in output
         made.lab.network.heal()
         old.kill()
         newcomer.start()
@@ -214,8 +214,8 @@ async def test_a_second_pod_of_the_same_name_waits_for_the_first_one_to_be_gone(
 
 
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
-async def test_where_locks_lie_the_older_pod_notices_and_ends(tmp_path: Path) -> None:
-    """``flock`` fails with ENOLCK as on some network file systems; the epoch in the directory decides."""
+async def test_older_duplicate_pod_exits_when_file_locks_do_not_work(tmp_path: Path) -> None:
+    """``flock`` fails with ENOLCK, as on some network file systems, so the epoch on disk decides."""
     no_locks = ["-e", "trace=flock", "-e", "inject=flock:error=ENOLCK"]
     async with statefulset(tmp_path, 4) as made:
         made.api.statefulset(NAME, 3)
@@ -229,10 +229,10 @@ async def test_where_locks_lie_the_older_pod_notices_and_ends(tmp_path: Path) ->
         newcomer = second_pod(made, old)
         newcomer.start(*no_locks)
 
-        async def it_ends() -> bool:
+        async def has_exited() -> bool:
             return not old.is_running
 
-        await made.cluster.until(it_ends, "the older process ends", 30.0)
+        await made.cluster.until(has_exited, "the older process exits", 30.0)
         assert "took this data directory over" in old.log.read_text()
         made.pods[NAMES[2]] = made._known[NAMES[2]] = newcomer
         made._list()
@@ -244,7 +244,7 @@ async def test_where_locks_lie_the_older_pod_notices_and_ends(tmp_path: Path) ->
 
 
 def second_pod(made: StatefulSet, first: LabNode) -> LabNode:
-    """Another pod of the same name on another host, with the same directory."""
+    """Return a pod with the same name and data directory on another host."""
     machine = made.lab.machines[3]
     return replace(
         first, machine=machine, host=machine.address, environment=dict(first.environment),

@@ -1,4 +1,4 @@
-"""The Dockerfile and what it installs, as far as that can be seen without building."""
+"""Static checks of the Dockerfile and the lock files that it installs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LOCK = ROOT / "docker" / "requirements.txt"
 
 
 def instructions() -> list[str]:
-    """One line for each instruction, comments left out."""
+    """Return one line per instruction, without comments."""
     lines = [
         line for line in DOCKERFILE.read_text().splitlines() if not line.lstrip().startswith("#")
     ]
@@ -28,22 +28,22 @@ def instructions() -> list[str]:
 
 
 def locked(path: Path) -> dict[str, str]:
-    """Name and version of everything in a lock file."""
+    """Return the version of each package in a lock file."""
     return dict(re.findall(r"^([a-z0-9._-]+)==(\S+)", path.read_text(), re.MULTILINE))
 
 
-def test_hadolint_finds_nothing() -> None:
+def test_hadolint_passes() -> None:
     hadolint = shutil.which("hadolint", path=str(Path(sys.executable).parent)) or shutil.which(
         "hadolint"
     )
     if hadolint is None:
-        pytest.skip("hadolint is not here; it is in the dev extra on Linux")
+        pytest.skip("hadolint is not installed; it is in the dev extra on Linux")
     done = subprocess.run([hadolint, str(DOCKERFILE)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
 
 
 def test_the_node_is_process_1() -> None:
-    """A shell in between would keep SIGTERM for itself."""
+    """An intermediate shell would not forward SIGTERM."""
     last = {line.split()[0]: line.partition(" ")[2] for line in instructions()}
     assert json.loads(last["ENTRYPOINT"]) == ["kvnode"]
     assert json.loads(last["CMD"])[0] == "agent"
@@ -51,19 +51,19 @@ def test_the_node_is_process_1() -> None:
 
 
 def test_the_user_is_a_number_and_not_root() -> None:
-    """Kubernetes can check ``runAsNonRoot`` for a number only."""
+    """Kubernetes can verify ``runAsNonRoot`` only for a numeric user."""
     (user,) = [line.split()[1] for line in instructions() if line.startswith("USER")]
     assert re.fullmatch(r"[1-9]\d*:[1-9]\d*", user)
 
 
 def test_the_base_can_be_replaced() -> None:
-    """For mirrors and for pinning by digest."""
+    """This allows registry mirrors and pinning by digest."""
     stages = [line.split()[1] for line in instructions() if line.startswith("FROM")]
     assert stages == ["${BASE_IMAGE}", "${BASE_IMAGE}"]
 
 
-def test_the_lock_holds_what_pyproject_asks_for() -> None:
-    """An image with other versions than the tests had would be another product."""
+def test_lock_file_satisfies_pyproject() -> None:
+    """The image must use dependency versions that the project supports."""
     versions = locked(LOCK)
     asked = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     for text in asked:
@@ -79,11 +79,11 @@ def test_everything_locked_has_a_hash(name: str) -> None:
     entries = re.split(r"^(?=[a-z0-9._-]+==)", text, flags=re.MULTILINE)[1:]
     assert len(entries) == len(locked(path)) > 0
     assert all("--hash=sha256:" in entry for entry in entries)
-    assert "://" not in text, "where packages come from is not the lock's business"
+    assert "://" not in text, "the lock file must not name a package index"
 
 
 def test_the_build_context_holds_what_is_copied() -> None:
-    """``.dockerignore`` lets only that through."""
+    """``.dockerignore`` is an allowlist, so it must include every copied file."""
     allowed = {
         line.removeprefix("!")
         for line in (ROOT / ".dockerignore").read_text().splitlines()

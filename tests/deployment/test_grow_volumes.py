@@ -1,4 +1,4 @@
-"""``scripts/grow-volumes.sh`` against a kubectl that only remembers what it was asked."""
+"""Tests of ``scripts/grow-volumes.sh`` with a fake kubectl that records its calls."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def kubectl(tmp_path: Path) -> Path:
 def run(
     kubectl: Path, *words: str, claims: str = "", expandable: str = "true", present: str = "5server"
 ) -> tuple[int, list[str], str]:
-    """Return the exit code, what changed anything, and what was said."""
+    """Return the exit code, the mutating kubectl calls and stderr."""
     calls = kubectl.with_name("calls")
     done = subprocess.run(
         [str(ROOT / "scripts/grow-volumes.sh"), *words],
@@ -44,36 +44,38 @@ def run(
     return done.returncode, [call for call in asked if not call.startswith("get ")], done.stderr
 
 
-def test_claims_grow_before_the_statefulset_goes(kubectl: Path) -> None:
-    """And only its own claims; its pods stay."""
+def test_claims_are_expanded_before_the_statefulset_is_deleted(kubectl: Path) -> None:
+    """Only the StatefulSet's own claims are patched, and its pods are orphaned."""
     claims = "data-kvnode-0 data-kvnode-10 data-kvnode-x other data-kvnode-1 data-my-kvnode-0"
-    code, changes, said = run(kubectl, "default", "kvnode", "5Gi", claims=claims)
-    assert code == 0, said
+    code, changes, output = run(kubectl, "default", "kvnode", "5Gi", claims=claims)
+    assert code == 0, output
     patch = '--type merge --patch {"spec":{"resources":{"requests":{"storage":"5Gi"}}}}'
     assert changes == [
         *(f"patch pvc data-kvnode-{n} {patch}" for n in (0, 10, 1)),
         "delete statefulset kvnode --cascade=orphan --ignore-not-found",
     ]
-    assert "--set persistence.perPod.size=5Gi,replicas=5\n" in said
+    assert "--set persistence.perPod.size=5Gi,replicas=5\n" in output
 
 
-def test_the_number_of_read_replicas_is_not_that_of_the_voters(kubectl: Path) -> None:
-    _, _, said = run(kubectl, "default", "r", "5Gi", claims="data-r-0", present="1reader")
-    assert "--set readReplicas.size=5Gi,readReplicas.replicas=1\n" in said
-    _, _, said = run(kubectl, "default", "r", "5Gi", claims="data-r-0", present="")  # run again
-    assert "replicas=NUMBER_OF_PODS\n" in said
+def test_suggested_upgrade_for_read_replicas_or_unknown_count(kubectl: Path) -> None:
+    _, _, output = run(kubectl, "default", "r", "5Gi", claims="data-r-0", present="1reader")
+    assert "--set readReplicas.size=5Gi,readReplicas.replicas=1\n" in output
+    _, _, output = run(kubectl, "default", "r", "5Gi", claims="data-r-0", present="")  # run again
+    assert "replicas=NUMBER_OF_PODS\n" in output
 
 
 def test_nothing_is_touched_when_volumes_cannot_grow(kubectl: Path) -> None:
-    code, changes, said = run(
+    code, changes, output = run(
         kubectl, "default", "kvnode", "5Gi", claims="data-kvnode-0", expandable=""
     )
     assert (code, changes) == (1, [])
-    assert "does not allow" in said
+    assert "does not allow" in output
 
 
 @pytest.mark.parametrize(("words", "code"), [((), 2), (("default", "kvnode", "5Gi"), 1)])
-def test_a_mistake_is_said(kubectl: Path, words: tuple[str, ...], code: int) -> None:
-    found, changes, said = run(kubectl, *words, claims="other")
+def test_bad_arguments_print_an_error_and_change_nothing(
+    kubectl: Path, words: tuple[str, ...], code: int
+) -> None:
+    found, changes, output = run(kubectl, *words, claims="other")
     assert (found, changes) == (code, [])
-    assert said
+    assert output

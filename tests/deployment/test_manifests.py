@@ -1,4 +1,4 @@
-"""The plain manifests: the same cluster as the chart's, and arguments that the agent takes."""
+"""The plain manifests match the chart, and the agent accepts their arguments."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def objects_in(place: str, kubectl: str = "kubectl-1.37") -> list[Object]:
     return parsed(kustomized(kubectl, place))
 
 
-def test_there_is_something_to_look_at() -> None:
+def test_manifests_are_found() -> None:
     assert len(FOLDERS) >= 8
     assert len(PLAIN) >= 3
 
@@ -55,8 +55,8 @@ def test_there_is_something_to_look_at() -> None:
 
 
 @pytest.mark.parametrize("kubectl", KUBECTLS)
-def test_base_is_what_the_chart_gives(kubectl: str) -> None:
-    """Whoever changes one changes the other. Only helm's own labels and its test differ."""
+def test_base_matches_the_chart_defaults(kubectl: str) -> None:
+    """Keep the two in sync. They may differ only in Helm's labels and hooks."""
     chart = [o for o in render("helm-4", crds=()) if "helm.sh/hook" not in annotations(o)]
     base = objects_in("base", kubectl)
     assert [normal(o) for o in base] == [normal(o) for o in chart]
@@ -67,7 +67,7 @@ def annotations(o: Object) -> dict[str, str]:
 
 
 def normal(o: Object) -> Object:
-    """Without helm's labels and the namespace, which ``kubectl apply`` gives."""
+    """Strip Helm's labels and the namespace, which ``kubectl apply`` sets."""
     metadata = {key: value for key, value in o["metadata"].items() if key != "namespace"}
     metadata["labels"] = {k: v for k, v in metadata["labels"].items() if k not in HELM_LABELS}
     return o | {"metadata": metadata}
@@ -76,7 +76,7 @@ def normal(o: Object) -> Object:
 @pytest.mark.slow
 @pytest.mark.parametrize("kubectl", KUBECTLS)
 @pytest.mark.parametrize("folder", FOLDERS)
-def test_every_kustomize_makes_the_same(folder: str, kubectl: str) -> None:
+def test_kustomize_versions_produce_the_same_objects(folder: str, kubectl: str) -> None:
     assert objects_in(folder, kubectl) == objects_in(folder)
 
 
@@ -85,15 +85,15 @@ def test_every_kustomize_makes_the_same(folder: str, kubectl: str) -> None:
     "version", [*(pytest.param(v, marks=pytest.mark.slow) for v in KUBERNETES[:-1]), KUBERNETES[-1]]
 )
 @pytest.mark.parametrize("place", FOLDERS + PLAIN)
-def test_objects_fit_the_schemas_of_kubernetes(place: str, version: str) -> None:
+def test_objects_match_the_kubernetes_schemas(place: str, version: str) -> None:
     assert schema_errors(objects_in(place), version) == []
 
 
-# -- what the agent makes of them -------------------------------------------------------------------
+# -- agent arguments --------------------------------------------------------------------------------
 
 
 def agents() -> list[Any]:
-    """Every file with a container that runs ``kvnode agent``; no tool is needed for it."""
+    """Return the files with a container that runs ``kvnode agent``, without running any tool."""
     return [
         pytest.param(path, id=str(path.relative_to(ROOT / "k8s")))
         for path in sorted((ROOT / "k8s").rglob("*.yaml"))
@@ -120,19 +120,19 @@ def load_args(file: Path, pod: str, folder: Path) -> Loaded:
     return load([word.replace("/etc/kvnode", str(folder)) for word in words[1:]], {})
 
 
-def test_there_are_agents() -> None:
+def test_agent_manifests_are_found() -> None:
     assert len(agents()) >= 5
 
 
 @pytest.mark.parametrize("file", agents())
-def test_the_agent_takes_the_arguments(file: Path, tmp_path: Path) -> None:
+def test_agent_accepts_the_arguments(file: Path, tmp_path: Path) -> None:
     loaded = load_args(file, "kvnode-0", tmp_path)
     assert loaded.config.client == "0.0.0.0"
     assert loaded.config.data_dir.startswith("/")
 
 
 def test_a_hand_written_consul_manifest_comes_up_as_three_servers(tmp_path: Path) -> None:
-    """Nothing but the image is changed, so every flag of Consul's is taken."""
+    """Only the image is changed, so the agent must accept every Consul flag."""
     loaded = load_args(ROOT / "k8s/examples/consul/consul.yaml", "consul-1", tmp_path)
     config = loaded.config
     assert config.bootstrap_expect == 3
@@ -164,7 +164,7 @@ def test_the_files_of_the_configmap_example_are_settings(kubectl: str, tmp_path:
 
 @pytest.mark.parametrize("place", FOLDERS + PLAIN)
 def test_every_image_has_a_tag(place: str) -> None:
-    """Without one it is whatever "latest" is today, and pulled anew each time."""
+    """An untagged image means "latest", which changes and is pulled on every start."""
     for owner, spec in pod_specs(objects_in(place)):
         for container in [*spec.get("initContainers", []), *spec["containers"]]:
             assert container["image"].endswith(f"kvnode:{__version__}"), owner
@@ -172,7 +172,7 @@ def test_every_image_has_a_tag(place: str) -> None:
 
 @pytest.mark.parametrize("place", [p for p in FOLDERS if p != "overlays/minikube"])
 def test_pods_are_restricted(place: str) -> None:
-    """Only minikube's folders need a container that is root, and Consul's manifest is not ours."""
+    """The minikube overlay is exempt because it needs root, and so is the Consul manifest."""
     for owner, spec in pod_specs(objects_in(place)):
         assert spec["securityContext"]["runAsNonRoot"] is True, owner
         for container in spec["containers"]:
@@ -207,7 +207,7 @@ def test_the_shared_claim_has_a_folder_for_each_pod() -> None:
     assert claim["spec"]["accessModes"] == ["ReadWriteMany"]
 
 
-def test_production_is_spread_and_closed() -> None:
+def test_production_spreads_pods_and_restricts_ingress() -> None:
     objects = objects_in("overlays/production")
     pod = the(objects, "StatefulSet")["spec"]["template"]["spec"]
     apart = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
@@ -218,8 +218,8 @@ def test_production_is_spread_and_closed() -> None:
     assert {o["metadata"].get("namespace", "kvnode") for o in objects} == {"kvnode"}
 
 
-def test_production_speaks_tls_everywhere() -> None:
-    """A probe or a scrape by plain HTTP would find the node dead."""
+def test_production_uses_tls_everywhere() -> None:
+    """A probe or scrape over plain HTTP would report the node as down."""
     objects = objects_in("overlays/production")
     container = the(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
     words = expanded(container, POD_NAME="kvnode-0", POD_NAMESPACE="kvnode")
@@ -235,8 +235,8 @@ def test_production_speaks_tls_everywhere() -> None:
     assert "*." + config.advertise.partition(".")[2].partition(":")[0] in names
 
 
-def test_kubectl_reads_what_is_applied_as_files() -> None:
-    """``kubectl apply -f`` of the examples without a kustomization, as far as that goes offline."""
+def test_kubectl_parses_the_plain_examples() -> None:
+    """This is the closest offline equivalent of ``kubectl apply -f``."""
     tool("kubectl-1.37")
     for place in PLAIN:
         done = run(

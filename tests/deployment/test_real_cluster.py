@@ -1,8 +1,8 @@
-"""The chart on a real control plane: install, upgrade, scale, drain, back up, uninstall; and the examples.
+"""Test the chart's life cycle and the example manifests on a real control plane.
 
-KVNODE_TEST_KUBECONFIG names a cluster's file, KVNODE_TEST_IMAGE an image that its nodes have or can pull,
-such as ``registry.example/kvnode:0.1.0``. Without them, KVNODE_TEST_KUBERNETES=1 (what
-``make test-kubernetes`` says) starts a Kubernetes of one node. Each test has a namespace of its own.
+Set KVNODE_TEST_KUBECONFIG to a kubeconfig file and KVNODE_TEST_IMAGE to an image that the cluster can
+use, such as ``registry.example/kvnode:0.1.0``. Alternatively, KVNODE_TEST_KUBERNETES=1 (set by ``make
+test-kubernetes``) starts a single-node Kubernetes. Each test has its own namespace.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ def lacks_cluster() -> str:
 pytestmark = [
     pytest.mark.chaos,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(bool(lacks_cluster()), reason=lacks_cluster() or "there is one"),
+    pytest.mark.skipif(bool(lacks_cluster()), reason=lacks_cluster() or "cluster"),
 ]
 SET = "kv-kvnode"
 EXAMPLES = ROOT / "k8s" / "examples"
 
 
 class Target:
-    """The cluster that is tested on."""
+    """The Kubernetes cluster under test."""
 
     def __init__(self, node: OneNode | None, directory: Path) -> None:
         self.node = node
@@ -70,7 +70,7 @@ class Target:
 
 
 class Namespace:
-    """One namespace of the cluster, and the two programs that work on it."""
+    """Runs kubectl and helm in one namespace of the cluster."""
 
     def __init__(self, target: Target) -> None:
         self.target = target
@@ -91,7 +91,7 @@ class Namespace:
         return json.loads(self.kubectl("get", *words, "--output", "json"))
 
     def helm(self, command: str, *words: str) -> str:
-        # The older API does not know all fields of the chart and leaves those out.
+        # Kubernetes 1.20 drops the chart's newer fields, so validation must be off.
         old = command in ("install", "upgrade") and self.target.node is not None
         more = ["--disable-openapi-validation"] if old else []
         return self.run("helm-3.17", command, *words, *more)
@@ -103,7 +103,7 @@ class Namespace:
         chart: Path | None = None,
         **values: object,
     ) -> None:
-        """``helm install`` or ``upgrade``, waiting; with volumes made by hand where there is no class."""
+        """Run ``helm install`` or ``upgrade`` and wait. The single-node cluster uses static volumes."""
         repository, _, tag = self.target.image.rpartition(":")
         chosen: dict[str, object] = {"image.repository": repository, "image.tag": tag}
         if self.target.node:
@@ -121,14 +121,14 @@ class Namespace:
         )
 
     def members(self) -> dict[str, bool]:
-        """Name of each member and whether it votes; empty while nobody answers."""
-        said = self.inside(
+        """Return whether each member is a voter, or an empty dict if the request fails."""
+        output = self.inside(
             0, "kvnode", "operator", "raft", "list-peers", "--output", "json", check=False
         )
-        return {p["name"]: p["voter"] for p in json.loads(said)} if said.startswith("[") else {}
+        return {p["name"]: p["voter"] for p in json.loads(output)} if output.startswith("[") else {}
 
     def ready(self, replicas: int, name: str = SET) -> bool:
-        """Whether the controller has seen the last change, and all pods are there and ready."""
+        """Return whether the controller has seen the latest change and all pods are ready."""
         found = self.get("statefulset", name)
         status = found["status"]
         return bool(
@@ -138,14 +138,14 @@ class Namespace:
         )
 
     def apply(self, manifests: str) -> None:
-        """Apply with the image under test, and wait for nothing."""
+        """Apply manifests with the image under test, without waiting."""
         text = re.sub(r"image: kvnode\S*.*", f"image: {self.target.image}", manifests)
         if self.target.node:
             text = as_of_1_20(text)
         self.kubectl("apply", "--validate=false", "--filename", "-", text=text)
 
     def proxied(self, path: str) -> str:
-        """GET through the API server's proxy; the error's text when it fails."""
+        """GET a path through the API server's proxy, and return the body or the error message."""
         raw = f"/api/v1/namespaces/{self.name}/{path}"
         return self.kubectl("get", "--raw", raw, check=False)
 
@@ -180,7 +180,7 @@ def voters(count: int) -> dict[str, bool]:
 
 
 class Writer:
-    """Puts one key after another through the client Service, from a pod of its own, until told to stop."""
+    """A pod that writes keys in sequence through the client Service until it is stopped."""
 
     PROGRAM = """
 import http.client, os, sys, time
@@ -218,7 +218,7 @@ print(number, len(failed), slowest, flush=True)
         namespace.kubectl("wait", "--for=condition=Ready", "pod/writer", "--timeout=180s")
 
     def stop(self) -> tuple[int, int, float]:
-        """Return how many writes were acknowledged, how many failed, and the longest time of one, s."""
+        """Return the numbers of acknowledged and failed writes, and the maximum latency in seconds."""
         self.namespace.kubectl("exec", "writer", "--", "touch", "/tmp/stop")
 
         def done() -> bool:
@@ -230,15 +230,15 @@ print(number, len(failed), slowest, flush=True)
         return int(number), int(failed), float(slowest)
 
 
-def kept(namespace: Namespace, count: int, pod: str = f"{SET}-0") -> None:
-    """Every acknowledged write is there."""
+def assert_writes_present(namespace: Namespace, count: int, pod: str = f"{SET}-0") -> None:
+    """Assert that the first ``count`` keys of the writer exist."""
     words = ("--container", "kvnode", "--", "kvnode", "kv", "export", "writer/")
     stored = json.loads(namespace.kubectl("exec", pod, *words))
     assert {f"writer/{n}" for n in range(count)} <= {pair["key"] for pair in stored}
 
 
 def test_install_test_upgrade_scale_and_uninstall(namespace: Namespace) -> None:
-    """docs/operations/kubernetes.md, as a user goes through it."""
+    """Follow the steps in docs/operations/kubernetes.md."""
     namespace.install()
     assert namespace.members() == voters(3)
     namespace.helm("test", "kv")
@@ -247,12 +247,12 @@ def test_install_test_upgrade_scale_and_uninstall(namespace: Namespace) -> None:
 
     writer = Writer(namespace)
     namespace.kubectl("scale", "statefulset", SET, "--replicas", "5")
-    # The upgrade does not name the number, and keeps it.
+    # The upgrade does not set ``replicas``, so it must keep the current count.
     namespace.install(command="upgrade", **{"settings.log_level": "debug"})
     until(lambda: namespace.members() == voters(5), 120, "five voters")
     assert namespace.inside(4, "kvnode", "kv", "get", "a").strip() == "b"
 
-    # In one step, which leaves one of five: the others must have been removed before they went.
+    # Scaling from five to one keeps a quorum only if the members are removed before they exit.
     namespace.kubectl("scale", "statefulset", SET, "--replicas", "1")
     until(lambda: namespace.ready(1), 300, "one pod")
     until(lambda: namespace.members() == voters(1), 120, "one voter")
@@ -263,26 +263,26 @@ def test_install_test_upgrade_scale_and_uninstall(namespace: Namespace) -> None:
     until(lambda: namespace.members() == voters(3), 120, "three voters")
     count, failed, slowest = writer.stop()
     print(f"scaling 3-5-1-3: {count} acknowledged, {failed} failed, longest {slowest:.2f} s")
-    kept(namespace, count)
+    assert_writes_present(namespace, count)
 
     def uids() -> set[str]:
         return {pod["metadata"]["uid"] for pod in namespace.get("pods")["items"]}
 
     before = uids()
-    # Not waiting: kubectl may miss the end of a pod whose successor has its name within a second.
+    # Do not wait: kubectl can miss a deletion if a pod with the same name appears within a second.
     everyone = ("--selector", "app.kubernetes.io/component=server")
     namespace.kubectl("delete", "pod", *everyone, "--wait=false")
     until(lambda: len(before & uids()) <= 1, 120, "new pods")  # the writer stays
     until(lambda: namespace.ready(3), 300, "all pods back with new addresses")
     assert namespace.inside(2, "kvnode", "kv", "get", "a").strip() == "b"
-    kept(namespace, count)
+    assert_writes_present(namespace, count)
 
     namespace.helm("uninstall", "kv", "--wait")
     claims = namespace.get("pvc")["items"]
     assert len(claims) == 5, "the claims stay"
 
 
-def test_a_rolling_restart_loses_no_write_and_fails_none(namespace: Namespace) -> None:
+def test_rolling_restart_loses_no_writes_and_fails_at_most_three(namespace: Namespace) -> None:
     namespace.install()
     writer = Writer(namespace)
     namespace.kubectl("rollout", "restart", f"statefulset/{SET}")
@@ -290,15 +290,15 @@ def test_a_rolling_restart_loses_no_write_and_fails_none(namespace: Namespace) -
     count, failed, slowest = writer.stop()
     print(f"rolling restart: {count} acknowledged, {failed} failed, longest {slowest:.2f} s")
     assert count > 100
-    # A connection that a pod's end breaks before it was answered is the client's to try again.
+    # A stopping pod can break a connection before it responds. The client must retry those.
     assert failed <= 3
-    kept(namespace, count)
+    assert_writes_present(namespace, count)
 
 
 def test_a_release_of_the_first_version_is_upgraded_saved_and_restored(
     namespace: Namespace, tmp_path: Path
 ) -> None:
-    """While somebody writes: chart and image at once, then a backup, with which another cluster begins."""
+    """Upgrade the chart and image under load, then restore a backup into a new release."""
     if not namespace.target.node:
         pytest.skip("there is no image of the first version")
     old = adapted(tmp_path / "old", released.tree() / "helm" / "kvnode")
@@ -307,22 +307,22 @@ def test_a_release_of_the_first_version_is_upgraded_saved_and_restored(
     writer = Writer(namespace)
     namespace.install(command="upgrade", **{"backup.enabled": "true"})
     until(lambda: namespace.members() == voters(3), 120, "three voters")
-    said = json.loads(namespace.inside(0, "kvnode", "members", "--output", "json"))
-    assert {member["version"] for member in said} == {__version__}
+    output = json.loads(namespace.inside(0, "kvnode", "members", "--output", "json"))
+    assert {member["version"] for member in output} == {__version__}
     assert claims < {claim["metadata"]["uid"] for claim in namespace.get("pvc")["items"]}
 
     saved = int(namespace.inside(0, "kvnode", "kv", "list", "--count", "writer/"))
-    assert ".snap" in job_of(namespace, f"{SET}-backup", "save")
+    assert ".snap" in run_cron_job(namespace, f"{SET}-backup", "save")
     count, failed, slowest = writer.stop()
     print(f"upgrade from 0.1.0: {count} acknowledged, {failed} failed, longest {slowest:.2f} s")
-    kept(namespace, count)
+    assert_writes_present(namespace, count)
     restore = {"restore.enabled": "true", "restore.existingClaim": f"{SET}-backup"}
     namespace.install("other", **restore)
-    kept(namespace, saved, "other-kvnode-0")
+    assert_writes_present(namespace, saved, "other-kvnode-0")
 
 
 def test_a_drain_takes_one_pod_at_a_time(namespace: Namespace) -> None:
-    """The eviction API refuses the second while the first is not back."""
+    """The eviction API denies a second eviction until the first pod is ready again."""
     namespace.install()
 
     def evict(pod: int) -> str:
@@ -359,8 +359,8 @@ def test_lost_pods_come_back_on_their_volumes_and_a_lost_volume_as_a_new_member(
     assert namespace.inside(2, "kvnode", "kv", "get", "--stale", "a").strip() == "b"
 
 
-def job_of(namespace: Namespace, cron: str, name: str) -> str:
-    """Run a CronJob's job now, as ``kubectl create job --from`` does; return what it printed."""
+def run_cron_job(namespace: Namespace, cron: str, name: str) -> str:
+    """Run a CronJob now, like ``kubectl create job --from``, and return its output."""
     spec = namespace.get("cronjob", cron)["spec"]["jobTemplate"]["spec"]
     job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec}
     namespace.kubectl("apply", "--filename", "-", text=json.dumps(job))
@@ -369,7 +369,7 @@ def job_of(namespace: Namespace, cron: str, name: str) -> str:
 
 
 def test_tls_a_secret_read_replicas_backup_and_restore(namespace: Namespace) -> None:
-    """Jobs with their own rights make the certificates, save a snapshot, and restore it elsewhere."""
+    """Jobs with their own Roles create the certificates, save a snapshot and restore it elsewhere."""
     namespace.install(
         **{"tls.enabled": "true", "peerSecret.generate": "true", "readReplicas.enabled": "true"},
         **{"backup.enabled": "true"},
@@ -378,9 +378,9 @@ def test_tls_a_secret_read_replicas_backup_and_restore(namespace: Namespace) -> 
     until(lambda: namespace.members() == members, 60, "a read replica")
     namespace.helm("test", "kv")
     assert "tls" in namespace.get("secret", f"{SET}-tls")["type"]
-    assert "kept" in job_of(namespace, f"{SET}-secrets", "renew")
+    assert "kept" in run_cron_job(namespace, f"{SET}-secrets", "renew")
     namespace.inside(0, "kvnode", "kv", "put", "kept", "yes")
-    assert ".snap" in job_of(namespace, f"{SET}-backup", "save")
+    assert ".snap" in run_cron_job(namespace, f"{SET}-backup", "save")
     namespace.install(
         "other", **{"restore.enabled": "true", "restore.existingClaim": f"{SET}-backup"}
     )
@@ -388,8 +388,8 @@ def test_tls_a_secret_read_replicas_backup_and_restore(namespace: Namespace) -> 
     assert namespace.kubectl("exec", "other-kvnode-1", *words).strip() == "yes"
 
 
-def test_a_backup_to_s3_is_tried_and_begins_another_cluster(namespace: Namespace) -> None:
-    """While somebody writes; the server of the S3 protocol is rclone's, in the cluster's own network."""
+def test_verified_s3_backup_restores_into_a_new_cluster(namespace: Namespace) -> None:
+    """Back up under load to an rclone S3 server in the cluster's network."""
     node = namespace.target.node
     if not node:
         pytest.skip("the S3 server runs in the network of the cluster that is started here")
@@ -416,26 +416,26 @@ def test_a_backup_to_s3_is_tried_and_begins_another_cluster(namespace: Namespace
 
     until(lambda: written() >= 100, 60, "keys to save")
     saved = written()
-    assert "keys match" in job_of(namespace, f"{SET}-backup", "save")
+    assert "keys match" in run_cron_job(namespace, f"{SET}-backup", "save")
     assert len(list((bucket / "kv").glob("*.snap"))) == 1
     count, failed, slowest = writer.stop()
     print(f"backup to S3: {saved} of {count} before it, {failed} failed, longest {slowest:.2f} s")
-    kept(namespace, count)
+    assert_writes_present(namespace, count)
     restore = {"restore.enabled": "true", "restore.s3Url": folder}
     namespace.install("other", **storage, **restore)
-    kept(namespace, saved, "other-kvnode-0")
+    assert_writes_present(namespace, saved, "other-kvnode-0")
 
 
-def test_the_plain_manifests_make_the_same_cluster(namespace: Namespace) -> None:
+def test_plain_manifests_start_a_cluster(namespace: Namespace) -> None:
     base = namespace.run("kubectl-1.32", "kustomize", str(ROOT / "k8s" / "base"))
     namespace.apply(base)
     until(lambda: namespace.ready(3, "kvnode"), 120, "three pods")
-    said = namespace.kubectl("exec", "kvnode-0", "--", "kvnode", "members")
-    assert said.count("alive") == 3
+    output = namespace.kubectl("exec", "kvnode-0", "--", "kvnode", "members")
+    assert output.count("alive") == 3
 
 
-def test_post_some_data_and_get_it_back(namespace: Namespace) -> None:
-    """The example's own lines, through the API server's proxy."""
+def test_post_and_get_example_works(namespace: Namespace) -> None:
+    """Run the example's commands through the API server's proxy."""
     namespace.apply(namespace.run("kubectl-1.32", "kustomize", str(EXAMPLES / "post-and-get")))
     until(lambda: namespace.ready(2, "kubia"), 120, "two pods")
     post = f"/api/v1/namespaces/{namespace.name}/pods/kubia-0/proxy/kv/note"
@@ -448,19 +448,19 @@ def test_post_some_data_and_get_it_back(namespace: Namespace) -> None:
     until(lambda: namespace.ready(3, "kubia"), 120, "three pods")
 
     def all_agree() -> bool:
-        said = namespace.proxied("services/kubia-public/proxy/pods")
-        pods = json.loads(said) if said.startswith("[") else []
+        output = namespace.proxied("services/kubia-public/proxy/pods")
+        pods = json.loads(output) if output.startswith("[") else []
         return len(pods) == 3 and len({pod.get("digest") for pod in pods}) == 1
 
     until(all_agree, 60, "the same data on three pods")
 
 
-def test_the_manifest_that_was_written_for_consul(namespace: Namespace) -> None:
-    """One claim for all, mounted twice; addresses of pods for names; then all addresses change."""
+def test_consul_manifest_works(namespace: Namespace) -> None:
+    """The pods share one claim, mounted twice, and advertise IP addresses, which then all change."""
     documents = list(yaml.safe_load_all((EXAMPLES / "consul" / "consul.yaml").read_text()))
     for document in documents:
         if document["kind"] == "StatefulSet" and namespace.target.node:
-            # One node cannot keep pods of the set apart.
+            # A single host cannot satisfy the pod anti-affinity.
             del document["spec"]["template"]["spec"]["affinity"]
     claim = list(yaml.safe_load_all((EXAMPLES / "consul" / "volume.yaml").read_text()))[-1]
     claim["spec"].pop("volumeName")
@@ -472,11 +472,11 @@ def test_the_manifest_that_was_written_for_consul(namespace: Namespace) -> None:
     consul = ("exec", "consul-0", "--", "consul")
 
     def agree() -> bool:
-        said = namespace.kubectl(*consul, "members", check=False)
-        return said.count("alive") == 3 and "leader" in said
+        output = namespace.kubectl(*consul, "members", check=False)
+        return output.count("alive") == 3 and "leader" in output
 
     until(agree, 60, "three members")
-    # "Moved Permanently" is the proof of success that its users know; the redirect is followed here.
+    # Consul users expect "Moved Permanently" here, but kubectl follows the redirect.
     assert "<title>kvnode" in namespace.proxied("pods/consul-0:8500/proxy/")
     namespace.kubectl(*consul, "kv", "put", "x", "y")
     namespace.kubectl("delete", "pod", "consul-0", "consul-1", "consul-2")

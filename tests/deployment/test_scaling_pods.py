@@ -1,4 +1,4 @@
-"""Membership follows the StatefulSet: real nodes, DNS and namespaces, and the API server's answers."""
+"""Membership follows the StatefulSet's size. Uses real nodes and DNS, and a fake API server."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def node_id(made: StatefulSet, ordinal: int) -> str:
     return str(record["identity"]["node_id"])
 
 
-async def test_five_become_one_in_one_step_and_five_again(tmp_path: Path) -> None:
-    """All four get SIGTERM at once, under load; then their old volumes come back."""
+async def test_scaling_from_five_to_one_in_one_step_and_back(tmp_path: Path) -> None:
+    """Four pods get SIGTERM concurrently under load, and later return with their old volumes."""
     async with statefulset(tmp_path, 5, replicas=5) as made:
         await made.become(0, 1, 2, 3, 4)
         old = [node_id(made, n) for n in range(5)]
@@ -49,12 +49,12 @@ async def test_five_become_one_in_one_step_and_five_again(tmp_path: Path) -> Non
         await made.ready()
         assert node_id(made, 0) == old[0]
         assert not set(old[1:]) & {node_id(made, n) for n in range(1, 5)}
-        assert list(made[3].data.parent.rglob("*aside*")), "nothing is deleted"
+        assert list(made[3].data.parent.rglob("*aside*")), "the old data was deleted"
         check_kept(writers, await made.cluster.dump(made[4], "w/"))
 
 
-async def test_scaled_down_where_the_clusters_ca_lacks_key_usage(tmp_path: Path) -> None:
-    """As on Python 3.13 and later, which refuses such a CA by itself, though kubectl does not."""
+async def test_scale_down_works_when_the_cluster_ca_lacks_key_usage(tmp_path: Path) -> None:
+    """Python 3.13 and later reject such a CA by default, although kubectl accepts it."""
     (tmp_path / "sitecustomize.py").write_text(STRICT)
     async with statefulset(tmp_path, 3) as made:
         made.environment["PYTHONPATH"] = str(tmp_path)
@@ -79,7 +79,7 @@ ssl.create_default_context = strict
 """
 
 
-async def test_three_five_three_five_and_one_and_three(tmp_path: Path) -> None:
+async def test_repeated_scaling_keeps_the_data(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 5, replicas=3) as made:
         await made.cluster.write(made[0], "a", "1")
         await made.scale(5)
@@ -101,7 +101,7 @@ async def test_three_five_three_five_and_one_and_three(tmp_path: Path) -> None:
         assert await made.cluster.get(made[2], "a") == "3"
 
 
-async def test_scaled_to_zero_and_back_everybody_is_still_a_member(tmp_path: Path) -> None:
+async def test_scaling_to_zero_and_back_keeps_all_members(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 3, replicas=3) as made:
         await made.cluster.write(made[0], "a", "1")
         before = [node_id(made, n) for n in range(3)]
@@ -113,43 +113,47 @@ async def test_scaled_to_zero_and_back_everybody_is_still_a_member(tmp_path: Pat
         assert await made.cluster.get(made[1], "a") == "1"
 
 
-async def until_the_leader_says(made: StatefulSet, words: str) -> LabNode:
-    """In a note: it is ready. Whoever leads by then, who counts its grace anew and asks by itself."""
+async def until_leader_reports(made: StatefulSet, words: str) -> LabNode:
+    """Wait until the leader is ready and its readiness response contains ``words``.
+
+    Leadership may change meanwhile. A new leader restarts the grace period and queries the API server
+    itself.
+    """
     leader = await made.cluster.lab_leader()
 
-    async def it_does() -> bool:
+    async def reports_words() -> bool:
         nonlocal leader
         leader = await made.cluster.lab_leader()
-        said = (await made.says(leader))[1]
-        return said.startswith("ready\n") and words in said
+        output = (await made.says(leader))[1]
+        return output.startswith("ready\n") and words in output
 
-    await made.cluster.until(it_does, words)
+    await made.cluster.until(reports_words, words)
     return leader
 
 
-async def test_those_that_died_before_they_could_ask_are_removed_by_the_leader(
+async def test_leader_removes_scaled_down_pods_that_died(
     tmp_path: Path,
 ) -> None:
-    """And not while the API server is down, or forbids it: the log and readiness say what to do."""
+    """Removal waits while the API server is down or denies access, and the node reports why."""
     async with statefulset(tmp_path, 5, replicas=5) as made:
         await made.become(0, 1, 2, 3, 4)
         account = made.api.rights["token-of-kvnode"]
         made.api.rights["token-of-kvnode"] = set()
         made.api.statefulset(NAME, 3)
         made.kill(f"{NAME}-3", f"{NAME}-4")
-        leader = await until_the_leader_says(made, "Role with `get` on statefulsets")
+        leader = await until_leader_reports(made, "Role with `get` on statefulsets")
         assert "kvnode" in events(leader, "scale_unknown")[0]["reason"]
         await made.api.stop()
-        await until_the_leader_says(made, "cannot be reached")
+        await until_leader_reports(made, "cannot be reached")
         assert len(await made.members()) == 5
         made.api.rights["token-of-kvnode"] = account
         await made.start_api()
         await made.become(0, 1, 2)
-        said = (await made.says(await made.cluster.lab_leader()))[1]
-        assert "get" not in said
+        output = (await made.says(await made.cluster.lab_leader()))[1]
+        assert "get" not in output
 
 
-async def test_an_api_server_that_is_down_holds_up_no_restart_and_removes_nobody(
+async def test_api_server_outage_neither_blocks_a_restart_nor_removes_members(
     tmp_path: Path,
 ) -> None:
     async with statefulset(tmp_path, 3, replicas=3) as made:
@@ -163,21 +167,21 @@ async def test_an_api_server_that_is_down_holds_up_no_restart_and_removes_nobody
         await made.ready()
 
 
-async def test_members_are_removed_ahead_of_time_by_hand(tmp_path: Path) -> None:
-    """As a hook does before an upgrade; the kubelet starts the removed pod again, and it stays out."""
+async def test_operator_scale_removes_members_before_their_pods(tmp_path: Path) -> None:
+    """This is the pre-upgrade hook's flow. Removed pods cannot rejoin when the kubelet restarts them."""
     no_api = ["--kubernetes-statefulset="]
     async with statefulset(tmp_path, 3, replicas=3, flags=no_api) as made:
-        # Asked first is one of those that go, as behind a Service.
+        # Contact a departing pod first, as can happen through a Service.
         either = ",".join(f"{made[n].machine.address}:8500" for n in (1, 0))
-        code, said = await made.run(
+        code, output = await made.run(
             made[1], "operator", "scale", "--to", "1", "--timeout", "40", "--http-addr", either
         )
-        assert code == 0, said
-        assert "2 members removed" in said
+        assert code == 0, output
+        assert "2 members removed" in output
         await made.become(0)
         for ordinal in (1, 2):
             node = made[ordinal]
-            await eventually(lambda node=node: not node.is_running, "it ends")  # type: ignore[misc]
+            await eventually(lambda node=node: not node.is_running, "the pod did not exit")  # type: ignore[misc]
             node.start()
         for ordinal in (1, 2):
             await made.until_says(made[ordinal], "can rejoin in")
@@ -186,7 +190,7 @@ async def test_members_are_removed_ahead_of_time_by_hand(tmp_path: Path) -> None
         await made.cluster.write(made[0], "a", "1")
 
 
-async def test_read_replicas_come_and_go_and_never_count(tmp_path: Path) -> None:
+async def test_read_replicas_join_and_leave_without_voting(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 4, replicas=1) as made:
         made.api.rights["token-of-kvnode"] |= {("get", "statefulsets", f"{NAME}-read")}
         made.api.statefulset(f"{NAME}-read", 2)
@@ -203,7 +207,7 @@ async def test_read_replicas_come_and_go_and_never_count(tmp_path: Path) -> None
             return roles == {row["name"]: row["role"] for row in await made.cluster.pods(made[0])}
 
         await made.cluster.until(all_are_seen, "every pod in the overview, with its role")
-        # An autoscaler takes one; the voter restarts; the other serves what it has meanwhile.
+        # Scale down by one read replica. The other serves stale reads while the voter restarts.
         made.api.statefulset(f"{NAME}-read", 1)
         assert await made.stop(names[1]) == [0]
         await made.become(0, kvnode_read_0=False)
@@ -213,8 +217,8 @@ async def test_read_replicas_come_and_go_and_never_count(tmp_path: Path) -> None
         await made.become(0, kvnode_read_0=False)
 
 
-async def test_the_label_of_the_leaders_pod_follows_the_leader(tmp_path: Path) -> None:
-    """For a Service that selects it; beside it ``/health/leader``."""
+async def test_leader_label_follows_the_leader(tmp_path: Path) -> None:
+    """The label, which the leader Service selects, must agree with ``/health/leader``."""
     flags = ["--kubernetes-leader-label"]
     async with statefulset(tmp_path, 3, flags=flags) as made:
         made.api.rights["token-of-kvnode"] |= {("patch", "pods", "")}
@@ -228,15 +232,15 @@ async def test_the_label_of_the_leaders_pod_follows_the_leader(tmp_path: Path) -
             labels = {n: made.api.labels(f"{NAME}-{n}").get("kvnode/leader") for n in range(3)}
             return [f"{NAME}-{n}" for n, value in labels.items() if value == "true"]
 
-        async def the_leader_is_told_by_label_and_route() -> bool:
+        async def label_and_route_show_the_leader() -> bool:
             leader = await made.cluster.lab_leader()
-            said = {n.name: (await made.says(n, "/health/leader"))[0] for n in made.pods.values()}
-            expected = {name: 200 if name == leader.name else 503 for name in said}
-            return labelled() == [leader.name] and said == expected
+            output = {n.name: (await made.says(n, "/health/leader"))[0] for n in made.pods.values()}
+            expected = {name: 200 if name == leader.name else 503 for name in output}
+            return labelled() == [leader.name] and output == expected
 
-        await made.cluster.until(the_leader_is_told_by_label_and_route, "the leader")
+        await made.cluster.until(label_and_route_show_the_leader, "the leader")
         (first,) = labelled()
         assert await made.stop(first) == [0]
-        await made.cluster.until(the_leader_is_told_by_label_and_route, "its successor")
+        await made.cluster.until(label_and_route_show_the_leader, "its successor")
         assert labelled() != [first]
         assert made.api.labels(first)["kvnode/leader"] == "false"

@@ -1,4 +1,4 @@
-"""The textbook's StatefulSets that store what is POSTed: its commands, on nodes started by the manifests."""
+"""Run the commands of the post-and-get examples on nodes started with their manifests' arguments."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.ports import free_ports
 
 EXAMPLES = ROOT / "k8s" / "examples"
 GIVEN = ("--node-name", "--data-dir", "--client", "--http-port")
-"""What ``Node`` says by itself."""
+"""Flags that ``Node`` sets itself."""
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(120),
@@ -45,7 +45,7 @@ def ready(*nodes: Node) -> None:
 
 @pytest.fixture
 def pods(tmp_path: Path) -> Iterator[list[Node]]:
-    """Three pods of the manifest, not started; DNS knows all of them."""
+    """Provide three stopped pods from the manifest, all listed in DNS."""
     documents = yaml.safe_load_all((EXAMPLES / "post-and-get" / "kubia.yaml").read_text())
     (container,) = next(
         document["spec"]["template"]["spec"]["containers"]
@@ -74,7 +74,7 @@ def pods(tmp_path: Path) -> Iterator[list[Node]]:
                 node.kill()
 
 
-def test_the_commands_of_the_text(pods: list[Node]) -> None:
+def test_example_commands_give_the_documented_output(pods: list[Node]) -> None:
     first, second, third = pods
     first.start()
     second.start()
@@ -82,7 +82,7 @@ def test_the_commands_of_the_text(pods: list[Node]) -> None:
     assert curl(first) == ["You've hit kubia-0", "Data stored on this pod: No data posted yet"]
     assert curl(first, "-X", "POST", "-d", "Hey there!") == ["Data stored on pod kubia-0"]
     assert curl(first) == ["You've hit kubia-0", "Data stored on this pod: Hey there!"]
-    # The pod is deleted, and comes back under its name; the image of the successor is rolled out.
+    # Restart the pods with the post-and-get-peers flag, as a rollout would.
     patch = yaml.safe_load((EXAMPLES / "post-and-get-peers" / "kustomization.yaml").read_text())
     (added,) = yaml.safe_load(patch["patches"][0]["patch"])
     for node in pods:
@@ -103,5 +103,5 @@ def test_the_commands_of_the_text(pods: list[Node]) -> None:
     ]
     deadline = time.monotonic() + 20
     while (found := curl(third)) != expected:
-        assert time.monotonic() < deadline, found  # the others apply it a moment later
+        assert time.monotonic() < deadline, found  # followers apply the write slightly later
         time.sleep(0.1)

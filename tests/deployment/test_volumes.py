@@ -1,4 +1,4 @@
-"""Volumes that cannot be used: one log line that says what is wrong and what to do, and code 1."""
+"""A node with an unusable volume logs the cause and the fix in one line, and exits with 1."""
 
 from __future__ import annotations
 
@@ -39,24 +39,24 @@ def as_nobody() -> list[str]:
     return [str(tool("setpriv")), *NOBODY]
 
 
-def ends(started: Node) -> dict[str, Any]:
-    """The last line of a node that cannot start."""
+def startup_error(started: Node) -> dict[str, Any]:
+    """Start a node that must fail, and return its last log event."""
     started.start()
     assert started.process is not None
     try:
         assert started.process.wait(20) == 1
     except subprocess.TimeoutExpired:
         started.kill()
-        raise AssertionError(f"it started\n{started.log.read_text()[-2000:]}") from None
-    said = started.events()[-1]
-    assert said["event"] == "node_cannot_start"
-    assert said["advice"]
-    return said
+        raise AssertionError(f"the node started\n{started.log.read_text()[-2000:]}") from None
+    event = started.events()[-1]
+    assert event["event"] == "node_cannot_start"
+    assert event["advice"]
+    return event
 
 
 @pytest.fixture(scope="module")
 def used(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The data of a node that ran."""
+    """Provide the data directory of a node that has run."""
     made = node(tmp_path_factory.mktemp("used"))
     made.start()
     try:
@@ -75,69 +75,69 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return made.data
 
 
-def opened(path: Path) -> None:
-    """Let everybody reach the test's folder."""
+def make_reachable(path: Path) -> None:
+    """Let all users traverse the parent directories of ``path``."""
     for parent in path.parents:
         if parent.stat().st_mode & 0o005 != 0o005 and str(parent).startswith("/tmp/"):
             parent.chmod(parent.stat().st_mode | 0o005)
 
 
-def test_another_users_directory(tmp_path: Path) -> None:
-    """As of an export for root only, or without ``fsGroup``."""
+def test_directory_of_another_user_is_reported(tmp_path: Path) -> None:
+    """This happens with a root-only export or without ``fsGroup``."""
     made = node(tmp_path, wrapper=as_nobody())
     made.data.mkdir(mode=0o755)
-    opened(made.data)
-    said = ends(made)
-    assert f"this process (user {USER}" in said["error"]
-    assert f"give user {USER} and group {USER} read and write" in said["advice"]
-    assert "fsGroup" in said["advice"]
+    make_reachable(made.data)
+    event = startup_error(made)
+    assert f"this process (user {USER}" in event["error"]
+    assert f"give user {USER} and group {USER} read and write" in event["advice"]
+    assert "fsGroup" in event["advice"]
 
 
-def test_another_users_files_in_an_own_directory(tmp_path: Path, used: Path) -> None:
-    """As after a run as root."""
+def test_files_of_another_user_are_reported(tmp_path: Path, used: Path) -> None:
+    """This happens after the node has run as root."""
     made = node(tmp_path, wrapper=as_nobody())
     shutil.copytree(used, made.data)
     os.chown(made.data, USER, USER)
-    opened(made.data)
-    said = ends(made)
-    assert "Permission denied" in said["error"]
-    assert "chown -R" in said["advice"]
+    make_reachable(made.data)
+    event = startup_error(made)
+    assert "Permission denied" in event["error"]
+    assert "chown -R" in event["advice"]
 
 
-def test_a_volume_mounted_read_only(tmp_path: Path, used: Path) -> None:
+def test_read_only_volume_is_reported(tmp_path: Path, used: Path) -> None:
     made = node(tmp_path)
     shutil.copytree(used, made.data)
     mount = f"mount --bind {made.data} {made.data} && mount -o remount,ro,bind {made.data}"
     made.wrapper = [str(tool("unshare")), "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh"]
-    assert "mount it writable" in ends(made)["advice"]
+    assert "mount it writable" in startup_error(made)["advice"]
 
 
-def test_another_nodes_volume(tmp_path: Path, used: Path) -> None:
+def test_volume_of_another_node_is_reported(tmp_path: Path, used: Path) -> None:
     made = node(tmp_path, name="kvnode-1")
     shutil.copytree(used, made.data)
-    said = ends(made)
-    assert "belongs to the node named 'kvnode-0'" in said["error"]
-    assert "--node-name" in said["advice"]
+    event = startup_error(made)
+    assert "belongs to the node named 'kvnode-0'" in event["error"]
+    assert "--node-name" in event["advice"]
     kept = json.loads((made.data / "identity.json").read_text())
     assert kept == json.loads((used / "identity.json").read_text())
 
 
 @pytest.mark.parametrize("name", ["identity.json", "raft/hard_state"])
-def test_a_volume_that_cannot_be_read(tmp_path: Path, used: Path, name: str) -> None:
-    """Never taken for an empty one."""
+def test_corrupt_volume_is_reported(tmp_path: Path, used: Path, name: str) -> None:
+    """A corrupt volume must never be mistaken for an empty one."""
     made = node(tmp_path)
     shutil.copytree(used, made.data)
     (made.data / name).write_bytes(b"\x00" * 9000)
-    said = ends(made)
-    assert name in said["error"]
-    assert "--heal-corruption" in said["advice"]
+    event = startup_error(made)
+    assert name in event["error"]
+    assert "--heal-corruption" in event["advice"]
 
 
-def test_a_volume_without_space(tmp_path: Path) -> None:
+def test_full_volume_is_reported(tmp_path: Path) -> None:
     made = node(tmp_path)
     made.data.mkdir()
     mount = f"mount -t tmpfs -o size=64k none {made.data}"
     made.wrapper = [str(tool("unshare")), "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh"]
-    said = ends(made)
-    assert "KiB free" in said["error"]
-    assert "or grow it" in said["advice"]
+    event = startup_error(made)
+    assert "KiB free" in event["error"]
+    assert "or grow it" in event["advice"]

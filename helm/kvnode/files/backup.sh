@@ -1,17 +1,17 @@
-# Save a snapshot, check it, then forget old ones. Whatever fails leaves the older ones alone.
+# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.
 if [ -n "${S3_CA_CERT:-}" ]; then
     AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
 fi
 if [ -n "${S3_URL:-}" ]; then
     exec kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
 fi
-# Other releases may share the claim: only names with the time right after this one's are its own.
+# Other releases may share the claim, so the patterns below match only $NAME followed directly by a timestamp.
 file=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).snap
 kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$file.part"
 kvnode snapshot inspect "$file.part"
 mv "$file.part" "$file"
 rm -f "/backup/$NAME"-????????T??????Z.snap.part
-# The new one stays even if a wrong clock has given others a later name.
+# Never delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.
 others() { ls -1 "/backup/$NAME"-????????T??????Z.snap | grep -vxF "$file" | sort -r; }
 if [ "$KEEP" -gt 0 ]; then
     others | tail -n "+$KEEP" | while read -r old; do rm -f "$old"; done

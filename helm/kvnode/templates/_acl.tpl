@@ -1,9 +1,9 @@
-{{/* The values `acl` where access rules are on; else nothing. */}}
+{{/* The `acl` values if ACLs are enabled, otherwise empty. */}}
 {{- define "kvnode.acl" -}}
 {{- with .Values.acl }}{{ if .enabled }}{{ toYaml . }}{{ end }}{{ end -}}
 {{- end -}}
 
-{{/* Keys of the tokens that a Job makes, as a list. */}}
+{{/* List of the Secret keys for which the secrets Job generates tokens. */}}
 {{- define "kvnode.tokenKeys" -}}
 {{- if not .Values.acl.existingSecret }}
 - management
@@ -12,7 +12,7 @@
 - jobs
 {{- end -}}
 
-{{/* Where a token is: (dict "root" $ "key" "management" | "metrics" | "jobs"). */}}
+{{/* Secret name and key of a token. Arguments: (dict "root" $ "key" "management" | "metrics" | "jobs"). */}}
 {{- define "kvnode.tokenRef" -}}
 {{- if and (eq .key "management") .root.Values.acl.existingSecret -}}
 name: {{ .root.Values.acl.existingSecret | quote }}
@@ -23,7 +23,7 @@ key: {{ .key }}
 {{- end -}}
 {{- end -}}
 
-{{/* The token of a pod that asks the cluster: as kvnode.tokenRef. */}}
+{{/* CONSUL_HTTP_TOKEN for a client pod. Takes the same arguments as kvnode.tokenRef. */}}
 {{- define "kvnode.tokenEnv" -}}
 {{- if include "kvnode.acl" .root -}}
 - name: CONSUL_HTTP_TOKEN
@@ -33,12 +33,12 @@ key: {{ .key }}
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty: nodes ask the API server who a service account is. */}}
+{{/* Non-empty if the nodes call the API server to review service account tokens. */}}
 {{- define "kvnode.reviewsTokens" -}}
 {{- if include "kvnode.acl" . }}{{ if .Values.acl.kubernetes.enabled }}true{{ end }}{{ end -}}
 {{- end -}}
 
-{{/* What `kvnode acl apply` makes. */}}
+{{/* The input document for `kvnode acl apply`. */}}
 {{- define "kvnode.aclDocument" -}}
 {{- $acl := .Values.acl -}}
 {{- $metrics := dict "Name" "kvnode-metrics" "Description" "For Prometheus" "Rules" "agent_prefix \"\" { policy = \"read\" }" -}}

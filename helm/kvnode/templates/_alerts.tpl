@@ -1,4 +1,4 @@
-{{/* The alerts that are not disabled, with everybody's labels. */}}
+{{/* The enabled alerts, with `alertLabels` added to each. */}}
 {{- define "kvnode.alerts" -}}
 {{- $rule := .Values.metrics.prometheusRule -}}
 {{- $chosen := list -}}
@@ -23,16 +23,18 @@
   annotations:
     summary: kvnode in {{`{{ $labels.namespace }}`}} has no leader
     description: >-
-      No node leads: nothing can be written, and only stale reads are answered. Is a majority of the pods
-      running, and can they reach each other on port {{ .Values.ports.raft }}? `GET /health/ready` of each pod says what it lacks.
+      Writes fail and only stale reads succeed. Check that a majority of the pods is running and that they can reach
+      each other on port {{ .Values.ports.raft }}. `GET /health/ready` on each pod reports the failing check.
 - alert: KvnodeNodeWithoutLeader
   expr: kvnode_raft_leader_lost_seconds{ {{- $pods -}} } > 30
   for: 1m
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} knows no leader"`}}
-    description: The node has not heard of a leader for {{`{{ $value | humanizeDuration }}`}}; the others may have one.
+    summary: {{`"{{ $labels.pod }} has no known leader"`}}
+    description: >-
+      The node has had no contact with a leader for {{`{{ $value | humanizeDuration }}`}}. The other nodes may still
+      have one.
 - alert: KvnodeMemberUnreachable
   expr: >-
     (kvnode_raft_members{ {{- $pods -}} } - 1 - kvnode_raft_peers_connected{ {{- $pods -}} })
@@ -41,10 +43,10 @@
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $value }} members are out of reach of the leader {{ $labels.pod }}"`}}
+    summary: {{`"the leader {{ $labels.pod }} cannot reach {{ $value }} members"`}}
     description: >-
-      A pod is down, or it was scaled away without its member being removed: then
-      `kvnode operator raft list-peers` shows it, and `kvnode operator raft remove-peer --name NAME` removes it.
+      A pod is down, or was scaled down without being removed from the cluster. In the second case, find it with `kvnode
+      operator raft list-peers` and remove it with `kvnode operator raft remove-peer --name NAME`.
 - alert: KvnodeNoFailureTolerated
   expr: >-
     (kvnode_raft_peers_connected{ {{- $pods -}} } + 1 <= floor(kvnode_raft_voters{ {{- $pods -}} } / 2) + 1)
@@ -53,8 +55,9 @@
   labels:
     severity: critical
   annotations:
-    summary: kvnode in {{`{{ $labels.namespace }}`}} loses its quorum with the next pod
-    description: The leader reaches just enough members for a majority. Do not drain or restart anything but what is broken.
+    summary: kvnode in {{`{{ $labels.namespace }}`}} will lose quorum if one more pod fails
+    description: >-
+      The leader reaches just enough members for a quorum. Do not drain or restart healthy pods.
 - alert: KvnodeMajorityOnOneHost
   expr: >-
     max by (namespace) (count by (namespace, node) (kube_pod_info{ {{- $pods -}} , node!=""}))
@@ -64,10 +67,11 @@
   labels:
     severity: warning
   annotations:
-    summary: kvnode in {{`{{ $labels.namespace }}`}} loses its majority with one host
+    summary: kvnode in {{`{{ $labels.namespace }}`}} will lose quorum if one host fails
     description: >-
-      {{`{{ $value }}`}} of its pods are on one host, and nothing can be written when that fails. Pods can end there after drains, and nothing
-      moves them back: once other hosts are available, delete one of these pods at a time, with all others ready. Needs kube-state-metrics.
+      {{`{{ $value }}`}} pods run on the same host, so writes stop if it fails. This can happen after drains, and
+      Kubernetes does not rebalance pods. Once other hosts are available and all pods are ready, delete these pods one
+      at a time. This alert requires kube-state-metrics.
 - alert: KvnodeEvenVoters
   expr: >-
     kvnode_raft_voters{ {{- $pods -}} } and kvnode_raft_voters{ {{- $pods -}} } % 2 == 0
@@ -76,16 +80,18 @@
   labels:
     severity: info
   annotations:
-    summary: kvnode in {{`{{ $labels.namespace }}`}} has {{`{{ $value }}`}} voters, an even number
-    description: It tolerates no more failures than with one voter less, and every write waits for one more.
+    summary: kvnode in {{`{{ $labels.namespace }}`}} has an even number of voters ({{`{{ $value }}`}})
+    description: >-
+      The cluster tolerates no more failures than with one voter fewer, and every write waits for one more voter.
 - alert: KvnodeLeaderChanges
   expr: max by (namespace) (changes(kvnode_raft_term{ {{- $pods -}} }[15m])) > 4
   for: 5m
   labels:
     severity: warning
   annotations:
-    summary: kvnode in {{`{{ $labels.namespace }}`}} elects again and again
-    description: Look for throttled CPU, a slow disk, or a network that loses packets.
+    summary: kvnode in {{`{{ $labels.namespace }}`}} has frequent leader elections
+    description: >-
+      Check for CPU throttling, a slow disk or packet loss.
 - alert: KvnodeFollowerBehind
   expr: kvnode_raft_follower_lag{ {{- $pods -}} } > 10000
   for: 10m
@@ -93,17 +99,19 @@
     severity: warning
   annotations:
     summary: {{`"{{ $labels.member }} is {{ $value }} entries behind"`}}
-    description: A follower that falls out of the log needs a snapshot. Is its disk slower than the others'?
+    description: >-
+      A follower that falls behind the retained log needs a snapshot. Check whether its disk is slower than the others.
 - alert: KvnodeFollowerStuck
   expr: kvnode_raft_follower_stuck_seconds{ {{- $pods -}} } > 0
   for: 1m
   labels:
     severity: critical
   annotations:
-    summary: {{`"{{ $labels.member }} is behind and gets no nearer"`}}
+    summary: {{`"{{ $labels.member }} is not catching up with the leader"`}}
     description: >-
-      It is connected, and has not come closer to the leader for {{`{{ $value | humanizeDuration }}`}}: it answers no reads but stale ones, and
-      counts in no majority. `protocol_violated`, `message_unsendable` or `snapshot_send_failed` in its log or the leader's says why.
+      The follower is connected but has not reduced its lag for {{`{{ $value | humanizeDuration }}`}}. It serves only
+      stale reads and does not help to commit writes. Look for `protocol_violated`, `message_unsendable` or
+      `snapshot_send_failed` in its log and the leader's.
 - alert: KvnodeVolumeFull
   expr: kvnode_volume_free_bytes{ {{- $pods -}} } < {{ $rule.volumeFreeBytes | int64 }} or kvnode_log_spare_missing{ {{- $pods -}} } == 1
   for: 5m
@@ -111,7 +119,8 @@
     severity: critical
   annotations:
     summary: {{`"the volume of {{ $labels.pod }} is nearly full"`}}
-    description: Writes are refused before a volume is full. Delete keys or grow the volume.
+    description: >-
+      The node rejects writes before its volume is completely full. Delete keys or expand the volume.
 - alert: KvnodeVolumeFillsUp
   expr: predict_linear(kvnode_volume_free_bytes{ {{- $pods -}} }[6h], 3 * 86400) < 0
   for: 1h
@@ -119,11 +128,15 @@
     severity: warning
   annotations:
     summary: {{`"the volume of {{ $labels.pod }} will be full in three days"`}}
-    description: By the trend of the last six hours.
+    description: >-
+      This prediction is based on the last six hours.
 {{- $backup := printf "kvnode_backup_last_success_timestamp_seconds{%s}" $pods }}
 {{- $age := $rule.backupMaxAgeSeconds | int64 }}
 - alert: KvnodeBackupMissing
-  {{- /* The range covers a time that only one node knew before it restarted. The last line gives a new cluster time for its first backup. */}}
+  {{- /*
+  max_over_time retains a timestamp that only one node knew before it restarted. The last line gives a new cluster time
+  for its first backup.
+  */}}
   expr: >-
     time() - max by (namespace) (max_over_time({{ $backup }}[{{ $age }}s])) > {{ $age }}
     and (max by (namespace) ({{ $backup }}) > 0 or max by (namespace) ({{ $backup }} offset {{ $age }}s))
@@ -145,7 +158,7 @@
     severity: warning
   annotations:
     summary: the last backup Job of kvnode in {{`{{ $labels.namespace }}`}} failed
-    description: The save, the deletion of old snapshots or the `backup.upload` container failed. Needs kube-state-metrics.
+    description: The save, the deletion of old snapshots or the `backup.upload` container failed. This alert requires kube-state-metrics.
 {{- end }}
 - alert: KvnodeSlow
   expr: >-
@@ -155,8 +168,9 @@
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} answers slowly"`}}
-    description: One request in a hundred takes longer than {{`{{ $value | humanizeDuration }}`}}.
+    summary: {{`"{{ $labels.pod }} has high request latency"`}}
+    description: >-
+      The 99th percentile of request latency is {{`{{ $value | humanizeDuration }}`}}.
 - alert: KvnodeErrors
   expr: >-
     sum by (namespace, pod) (rate(kvnode_http_requests_total{ {{- $pods -}},status=~"5.."}[5m]))
@@ -165,38 +179,43 @@
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} answers {{ $value | humanizePercentage }} of its requests with an error"`}}
-    description: Mostly this means no leader, or overload.
+    summary: {{`"{{ $labels.pod }} fails {{ $value | humanizePercentage }} of its requests with a 5xx status"`}}
+    description: >-
+      The usual causes are a missing leader and overload.
 - alert: KvnodeOverloaded
   expr: rate(kvnode_http_rejected_total{ {{- $pods -}} }[5m]) > 0
   for: 10m
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} refuses requests"`}}
-    description: A bound on connections or on requests under way was reached.
+    summary: {{`"{{ $labels.pod }} is rejecting requests"`}}
+    description: >-
+      The node reached its limit on connections or concurrent requests.
 - alert: KvnodeIdentityConflict
   expr: increase(kvnode_peers_identity_conflicts_total{ {{- $pods -}} }[15m]) > 0
   labels:
     severity: critical
   annotations:
-    summary: {{`"two processes use the identity of one node, as seen by {{ $labels.pod }}"`}}
-    description: A copied volume, or a pod that was force-deleted while its node was cut off. Stop one of them.
+    summary: {{`"{{ $labels.pod }} detected two processes with the same node identity"`}}
+    description: >-
+      A volume was copied, or a pod was force-deleted while its host was partitioned. Stop one of the two processes.
 - alert: KvnodeCertificateExpires
   expr: kvnode_tls_certificate_expiry_seconds{ {{- $pods -}} } < 7 * 86400 or kvnode_tls_ca_expiry_seconds{ {{- $pods -}} } < 7 * 86400
   for: 1h
   labels:
     severity: critical
   annotations:
-    summary: {{`"the certificate of {{ $labels.pod }}, or its CA, ends in {{ $value | humanizeDuration }}"`}}
-    description: Renewal should have come long ago. A new certificate is taken over without a restart.
+    summary: {{`"the certificate of {{ $labels.pod }}, or its CA, expires in {{ $value | humanizeDuration }}"`}}
+    description: >-
+      Renewal is overdue. Nodes load a new certificate without a restart.
 - alert: KvnodeCertificateRefused
   expr: increase(kvnode_tls_reload_failures_total{ {{- $pods -}} }[1h]) > 0
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} could not use a new {{ $labels.what }}"`}}
-    description: The old one stays in force. The log (reload_refused) says what is wrong with the new one.
+    summary: {{`"{{ $labels.pod }} could not load a new {{ $labels.what }}"`}}
+    description: >-
+      The node continues to use the old one. The log event reload_refused gives the reason.
 - alert: KvnodeAclsBypassable
   expr: kvnode_acl_peer_port_unprotected{ {{- $pods -}} } > 0 or kvnode_acl_weaker_members{ {{- $pods -}} } > 0
   for: 1h
@@ -213,6 +232,8 @@
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} refuses somebody on its peer port"`}}
-    description: A node with another secret or certificate, or a stranger. The log (peer_secret_refused, peer_tls_refused) says who.
+    summary: {{`"{{ $labels.pod }} is rejecting connections on its peer port"`}}
+    description: >-
+      A node has the wrong secret or certificate, or an unknown client is connecting. The log events peer_secret_refused
+      and peer_tls_refused identify it.
 {{- end -}}

@@ -1,11 +1,11 @@
-{{/* Base of all names. */}}
+{{/* The chart name, or `nameOverride`. */}}
 {{- define "kvnode.name" -}}
 {{- default .Chart.Name .Values.nameOverride | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
 {{/*
-Name of the voters' StatefulSet, with which all other names begin. At most 52 characters: the pods' revision label is
-this name and eleven characters more, and a label ends at 63. Services take no dot and begin with a letter.
+Name of the voters' StatefulSet, and the prefix of all other names. It is limited to 52 characters because the pods'
+revision label adds 11 and a label value is limited to 63. Service names must start with a letter and contain no dots.
 */}}
 {{- define "kvnode.fullname" -}}
 {{- if .Values.fullnameOverride -}}
@@ -24,8 +24,8 @@ this name and eleven characters more, and a label ends at 63. Services take no d
 {{- end -}}
 
 {{/*
-Name of another object: (list $ "ending" "Kind"). Every kind has a limit of its own, and where the whole name is too long
-a hash stands for what is left out, so that names stay different. The kind may be missing.
+Name of another object. Arguments: (list $ "suffix" "Kind"); the kind is optional. If the name exceeds the limit for
+that kind, the prefix is truncated and a hash is added to keep names unique.
 */}}
 {{- define "kvnode.named" -}}
 {{- $limits := dict "StatefulSet" 52 "CronJob" 52 -}}
@@ -44,7 +44,7 @@ a hash stands for what is left out, so that names stay different. The kind may b
 {{- include "kvnode.named" (list . "headless" "Service") -}}
 {{- end -}}
 
-{{/* What selects every object's pods of this release: never changes, since selectors cannot. */}}
+{{/* Labels that select all pods of this release. Never change them: selectors are immutable. */}}
 {{- define "kvnode.releaseLabels" -}}
 app.kubernetes.io/name: {{ include "kvnode.name" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -56,8 +56,8 @@ app.kubernetes.io/component: server
 {{- end -}}
 
 {{/*
-Name, namespace, labels and annotations of an object:
-(dict "root" $ "name" "…" "component" "server" "labels" map "annotations" map "namespace" "…"); the last four may be missing.
+Name, namespace, labels and annotations of an object. The last four arguments are optional:
+(dict "root" $ "name" "…" "component" "server" "labels" map "annotations" map "namespace" "…")
 */}}
 {{- define "kvnode.metadata" -}}
 {{- $own := dict
@@ -84,7 +84,7 @@ annotations:
 {{- end -}}
 {{- end -}}
 
-{{/* Read replicas: names and selector of their own, so that Services and budgets count voters alone. */}}
+{{/* Read replicas have their own names and selector, so that the main Services and disruption budget cover only voters. */}}
 {{- define "kvnode.readName" -}}
 {{- include "kvnode.named" (list . "read" "StatefulSet") -}}
 {{- end -}}
@@ -98,7 +98,7 @@ annotations:
 app.kubernetes.io/component: reader
 {{- end -}}
 
-{{/* Selector of all nodes, as a LabelSelector. */}}
+{{/* LabelSelector that matches voters and read replicas. */}}
 {{- define "kvnode.nodeSelector" -}}
 matchLabels:
 {{- if .Values.readReplicas.enabled }}
@@ -112,7 +112,7 @@ matchExpressions:
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty: pods ask the API server for the size of their StatefulSet or for Services, or label themselves. */}}
+{{/* Non-empty if the pods call the API server to read their StatefulSet's size, list Services or label themselves. */}}
 {{- define "kvnode.usesApi" -}}
 {{- if or .Values.membership.automaticRemoval .Values.leaderService.enabled .Values.syncServices.enabled -}}true{{- end -}}
 {{- end -}}
@@ -129,7 +129,7 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- default (include "kvnode.named" (list . "tls")) (eq .Values.tls.source "existingSecret" | ternary .Values.tls.existingSecret "") -}}
 {{- end -}}
 
-{{/* Names that the one certificate of all pods is for, as a list: (list $ namespace). */}}
+{{/* List of DNS names for the certificate that all pods share. Arguments: (list $ namespace). */}}
 {{- define "kvnode.tlsNames" -}}
 {{- $namespace := last . -}}
 {{- with first . -}}
@@ -146,7 +146,7 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- $spaced = append $spaced (include "kvnode.named" (list . "leader" "Service")) -}}
 {{- end -}}
 {{- range $name := $spaced -}}
-{{- /* A star before a single label is one that OpenSSL does not honour. */ -}}
+{{- /* OpenSSL ignores a wildcard that is followed by only one label. */ -}}
 {{- if not (hasPrefix "*" $name) }}{{ $names = append $names $name }}{{ end -}}
 {{- $names = concat $names (list (printf "%s.%s" $name $namespace) (printf "%s.%s.svc" $name $namespace) (printf "%s.%s.svc.%s" $name $namespace $clusterDomain)) -}}
 {{- end -}}
@@ -154,22 +154,25 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- end -}}
 {{- end -}}
 
-{{/* Name of the Secret with the peers' secret; empty: there is none. */}}
+{{/* Name of the Secret that holds the peer secret, or empty if there is none. */}}
 {{- define "kvnode.peerSecretName" -}}
 {{- if .Values.peerSecret.existingSecret -}}
 {{- .Values.peerSecret.existingSecret -}}
 {{- else if .Values.peerSecret.generate -}}
-{{- /* Never shortened: under another name an upgrade would make another secret, and old and new pods would refuse each other. */ -}}
+{{- /*
+Never truncate this name. If it changed, an upgrade would generate a new secret, and old and new pods would reject each
+other.
+*/ -}}
 {{- printf "%s-peer-secret" (include "kvnode.fullname" .) -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty: a Job makes Secrets. */}}
+{{/* Non-empty if a Job generates Secrets. */}}
 {{- define "kvnode.makesSecrets" -}}
 {{- if or (include "kvnode.acl" .) (and .Values.tls.enabled (eq .Values.tls.source "generated")) (and .Values.peerSecret.generate (not .Values.peerSecret.existingSecret)) -}}true{{- end -}}
 {{- end -}}
 
-{{/* Environment of a pod that asks the cluster by its Service: where, and which CA. */}}
+{{/* Environment of a client pod: the address of the client Service and the TLS files. */}}
 {{- define "kvnode.clientEnv" -}}
 - name: CONSUL_HTTP_ADDR
   value: {{ include "kvnode.scheme" . }}://{{ include "kvnode.fullname" . }}:{{ .Values.service.port }}
@@ -193,7 +196,7 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- end }}
 {{- end -}}
 
-{{/* Its volumes; without verifyClients a client gets the CA and no key. */}}
+{{/* Volumes of a client pod. Without verifyClients, it gets the CA certificate but not the private key. */}}
 {{- define "kvnode.clientVolumes" -}}
 {{- if include "kvnode.https" . -}}
 - name: tls
@@ -207,7 +210,7 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- end }}
 {{- end -}}
 
-{{/* The service account's folder with a token of its own; see the pods. */}}
+{{/* Projected volume with a short-lived service account token, the cluster's CA and the namespace. */}}
 {{- define "kvnode.apiAccess" -}}
 projected:
   sources:
@@ -234,7 +237,7 @@ projected:
 {{- end -}}
 {{- end -}}
 
-{{/* "storageClassName: …", or nothing for the cluster's default; "-" means none at all. */}}
+{{/* The storageClassName field. An empty argument omits it (the cluster's default), and "-" selects no class. */}}
 {{- define "kvnode.storageClass" -}}
 {{- if eq . "-" -}}
 storageClassName: ""
@@ -244,8 +247,8 @@ storageClassName: {{ . | quote }}
 {{- end -}}
 
 {{/*
-The same for a claim of the chart's own, where `global.storageClass` stands for a missing class: (dict "root" $ "name" "…"
-"class" text). One that is there with another class keeps it: Kubernetes lets nobody change that.
+Like kvnode.storageClass, for a claim that the chart creates, with `global.storageClass` as the default. An existing
+claim keeps its class, because the field is immutable. Arguments: (dict "root" $ "name" "…" "class" string).
 */}}
 {{- define "kvnode.claimClass" -}}
 {{- $class := .class -}}
@@ -261,12 +264,12 @@ The same for a claim of the chart's own, where `global.storageClass` stands for 
 {{- default (include "kvnode.named" (list . "data")) .Values.persistence.shared.existingClaim -}}
 {{- end -}}
 
-{{/* A list of a user's, with templates in it evaluated. */}}
+{{/* Evaluate the templates in a user-supplied value. Arguments: (dict "root" $ "value" value). */}}
 {{- define "kvnode.evaluated" -}}
 {{- tpl (toYaml .value) .root -}}
 {{- end -}}
 
-{{/* Whether the cluster may have the API. Without a cluster, as in `helm template`, Helm knows no kinds. */}}
+{{/* Non-empty if the cluster may have the API. Without a cluster, as in `helm template`, Helm knows no kinds at all. */}}
 {{- define "kvnode.hasPrometheus" -}}
 {{- $apis := .Capabilities.APIVersions -}}
 {{- if or ($apis.Has "monitoring.coreos.com/v1") (not ($apis.Has "apps/v1/StatefulSet")) -}}true{{- end -}}
@@ -277,15 +280,15 @@ The same for a claim of the chart's own, where `global.storageClass` stands for 
 {{- if or ($apis.Has "gateway.networking.k8s.io/v1") (not ($apis.Has "apps/v1/StatefulSet")) -}}true{{- end -}}
 {{- end -}}
 
-{{/* Where the pods listen; `*`: in every family that the host has. */}}
+{{/* Listen address of the pods. `*` means every IP family that the host supports. */}}
 {{- define "kvnode.listen" -}}
 {{- $wanted := or (contains "DualStack" .Values.service.ipFamilyPolicy) (has "IPv6" .Values.service.ipFamilies) -}}
 {{- and $wanted (eq .Values.listenAddress "0.0.0.0") | ternary "*" .Values.listenAddress -}}
 {{- end -}}
 
 {{/*
-Spec of a Service for clients, without its selector: (dict "root" $ "service" map "path" "service"). What the type does not have
-is refused here: Kubernetes would say it less clearly, or drop it.
+Spec of a client Service, without the selector. Arguments: (dict "root" $ "service" map "path" "service"). Fields that
+do not apply to the Service type are rejected here, because Kubernetes would drop them or give a less clear error.
 */}}
 {{- define "kvnode.serviceSpec" -}}
 {{- $service := .service -}}
@@ -293,7 +296,7 @@ is refused here: Kubernetes would say it less clearly, or drop it.
 {{- $balancer := list "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" -}}
 {{- range eq $service.type "ClusterIP" | ternary (concat $balancer (list "nodePort" "externalTrafficPolicy")) (eq $service.type "NodePort" | ternary $balancer list) -}}
 {{- if get $service . -}}
-{{- fail (printf "%s.%s: a Service of type %s has none; choose another %s.type" $path . $service.type $path) -}}
+{{- fail (printf "%s.%s: not supported by a Service of type %s; remove it or change %s.type" $path . $service.type $path) -}}
 {{- end -}}
 {{- end -}}
 {{- $spec := dict "type" $service.type -}}
@@ -303,7 +306,7 @@ is refused here: Kubernetes would say it less clearly, or drop it.
 {{- end -}}
 {{- $port := dict "name" "http" "port" ($service.port | default .root.Values.service.port) "targetPort" "http" -}}
 {{- with $service.nodePort }}{{ $_ := set $port "nodePort" . }}{{ end -}}
-{{- /* Azure would probe a LoadBalancer by it, and take the redirect of / for a failure. */ -}}
+{{- /* Azure would use appProtocol for a LoadBalancer's health probe and treat the redirect from / as a failure. */ -}}
 {{- $https := and (include "kvnode.https" .root) (ne $service.type "LoadBalancer") -}}
 {{- with $service.appProtocol | default ($https | empty | ternary "" "https") }}{{ $_ := set $port "appProtocol" . }}{{ end -}}
 {{- $more := dict "root" .root "own" (list $port | toYaml) "more" ($service.extraPorts | default list) "key" "name" -}}
@@ -314,16 +317,16 @@ is refused here: Kubernetes would say it less clearly, or drop it.
 {{- end -}}
 {{- end -}}
 
-{{/* Port of the pods that answers DNS questions. */}}
+{{/* Container port of the DNS server. */}}
 {{- define "kvnode.dnsPort" -}}
 {{- $port := .Values.settings.dns_port | default 8600 | int -}}
 {{- if lt $port 1 -}}
-{{- fail "dnsService: settings.dns_port turns DNS off" -}}
+{{- fail "dnsService: settings.dns_port disables DNS; set a port, or set dnsService.enabled=false" -}}
 {{- end -}}
 {{- $port -}}
 {{- end -}}
 
-{{/* Families of all Services. */}}
+{{/* IP family fields for all Services. */}}
 {{- define "kvnode.ipFamilies" -}}
 {{- $families := dict -}}
 {{- with .Values.service.ipFamilyPolicy }}{{ $_ := set $families "ipFamilyPolicy" . }}{{ end -}}
@@ -331,7 +334,7 @@ is refused here: Kubernetes would say it less clearly, or drop it.
 {{- with $families }}{{ toYaml . }}{{ end -}}
 {{- end -}}
 
-{{/* Seconds in a setting such as 20, "20s" or "1m30s". */}}
+{{/* Convert a duration such as 20, "20s" or "1m30s" to seconds. */}}
 {{- define "kvnode.seconds" -}}
 {{- $text := toString . -}}
 {{- $sum := 0.0 -}}
@@ -347,15 +350,14 @@ is refused here: Kubernetes would say it less clearly, or drop it.
 {{- $sum -}}
 {{- end -}}
 
-{{/* A quantity such as 0.5, 100m or 1Gi as a number. Helm writes a large one without a unit as 1.073741824e+09. */}}
+{{/* Convert a quantity such as 0.5, 100m or 1Gi to a number. Helm formats large plain numbers like 1.073741824e+09. */}}
 {{- define "kvnode.amount" -}}
 {{- $text := toString . -}}
 {{- $units := dict "n" 1e-9 "u" 1e-6 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 "Ki" 1024.0 "Mi" 1048576.0 "Gi" 1073741824.0 "Ti" 1099511627776.0 "Pi" 1125899906842624.0 "Ei" 1152921504606846976.0 -}}
 {{- mulf (regexFind "^[0-9.]+([eE][-+]?[0-9]+)?" $text | float64) (get $units (regexFind "([numkMGTPE]|[KMGTPE]i)$" $text) | default 1.0) -}}
 {{- end -}}
 
-{{/* How long a pod that is told to stop may wait for the others, s: what the grace period has room for, up to 30.
-Nothing where `settings` say it. */}}
+{{/* Default for majority_wait_s: the rest of the grace period, up to 30 seconds. Empty if `settings` has a value. */}}
 {{- define "kvnode.majorityWait" -}}
 {{- if not (hasKey .Values.settings "majority_wait_s") -}}
 {{- $stop := include "kvnode.seconds" (.Values.settings.shutdown_s | default 20) | float64 -}}
@@ -364,10 +366,10 @@ Nothing where `settings` say it. */}}
 {{- end -}}
 {{- end -}}
 
-{{/* What a schema cannot say: values that do not fit together. */}}
+{{/* Reject combinations of values that the schema cannot check. */}}
 {{- define "kvnode.validate" -}}
 {{- if not .Values.enabled -}}
-{{- fail "enabled: it is for a parent chart that names it in `condition: kvnode.enabled`; here it would change nothing" -}}
+{{- fail "enabled: false works only in a parent chart that declares `condition: kvnode.enabled`" -}}
 {{- end -}}
 {{- if and (gt (len .Values.service.ipFamilies) 1) (not (contains "DualStack" .Values.service.ipFamilyPolicy)) -}}
 {{- fail "service.ipFamilies: two families need service.ipFamilyPolicy PreferDualStack or RequireDualStack" -}}
@@ -381,7 +383,7 @@ Nothing where `settings` say it. */}}
 {{- range $name, $request := $of.requests -}}
 {{- $limit := get ($of.limits | default dict) $name -}}
 {{- if and $limit (gt (include "kvnode.amount" $request | float64) (include "kvnode.amount" $limit | float64)) -}}
-{{- fail (printf "%s: the request of %s (%v) is above its limit (%v)" $what $name $request $limit) -}}
+{{- fail (printf "%s: the %s request (%v) is above its limit (%v)" $what $name $request $limit) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -389,7 +391,7 @@ Nothing where `settings` say it. */}}
 {{- $shutdown := include "kvnode.seconds" (.Values.settings.shutdown_s | default 20) | float64 -}}
 {{- $wait := include "kvnode.seconds" .Values.settings.majority_wait_s | float64 -}}
 {{- if ge (addf $shutdown $wait .Values.preStopSeconds) (float64 .Values.terminationGracePeriodSeconds) -}}
-{{- fail (printf "terminationGracePeriodSeconds: %v is not above preStopSeconds (%v), settings.shutdown_s (%v) and settings.majority_wait_s (%v) together: pods would be killed while they hand over" .Values.terminationGracePeriodSeconds .Values.preStopSeconds $shutdown $wait) -}}
+{{- fail (printf "terminationGracePeriodSeconds: %v must exceed the sum of preStopSeconds (%v), settings.shutdown_s (%v) and settings.majority_wait_s (%v), or pods would be killed during graceful shutdown" .Values.terminationGracePeriodSeconds .Values.preStopSeconds $shutdown $wait) -}}
 {{- end -}}
 {{- end -}}
 {{- $stop := include "kvnode.seconds" (.Values.settings.shutdown_s | default 20) | float64 -}}
@@ -398,10 +400,10 @@ Nothing where `settings` say it. */}}
 {{- $stop = addf $stop (include "kvnode.seconds" $removal | float64) -}}
 {{- end -}}
 {{- if ge (addf $stop .Values.preStopSeconds) (float64 .Values.terminationGracePeriodSeconds) -}}
-{{- fail (printf "terminationGracePeriodSeconds: %v is not above preStopSeconds (%v) and settings.shutdown_s with removal_timeout_s (%v) together: pods would be killed while they hand over" .Values.terminationGracePeriodSeconds .Values.preStopSeconds $stop) -}}
+{{- fail (printf "terminationGracePeriodSeconds: %v must exceed preStopSeconds (%v) plus the time for settings.shutdown_s and removal_timeout_s (%v), or pods would be killed during graceful shutdown" .Values.terminationGracePeriodSeconds .Values.preStopSeconds $stop) -}}
 {{- end -}}
 {{- if eq (int .Values.ports.http) (int .Values.ports.raft) -}}
-{{- fail (printf "ports: http and raft are both %v" .Values.ports.http) -}}
+{{- fail (printf "ports: http and raft are both %v; they must differ" .Values.ports.http) -}}
 {{- end -}}
 {{- if and .Values.metrics.serviceMonitor.enabled .Values.metrics.podMonitor.enabled -}}
 {{- fail "metrics: serviceMonitor and podMonitor would scrape every pod twice; enable one of them" -}}
@@ -411,34 +413,34 @@ Nothing where `settings` say it. */}}
 {{- fail "tls.verifyClients: client certificates require HTTPS; set tls.http=true, or tls.verifyClients=false" -}}
 {{- end -}}
 {{- if and (eq .Values.tls.source "existingSecret") (not .Values.tls.existingSecret) -}}
-{{- fail "tls.existingSecret: name the Secret with tls.crt, tls.key and ca.crt" -}}
+{{- fail "tls.existingSecret: required with tls.source=existingSecret; set it to a Secret with tls.crt, tls.key and ca.crt" -}}
 {{- end -}}
 {{- if and (eq .Values.tls.source "certManager") (not .Values.tls.certManager.issuerRef.name) -}}
-{{- fail "tls.certManager.issuerRef.name: name the Issuer" -}}
+{{- fail "tls.certManager.issuerRef.name: required with tls.source=certManager" -}}
 {{- end -}}
 {{- end -}}
 {{- $s3 := .Values.backup.s3 -}}
 {{- if .Values.backup.enabled -}}
 {{- if not (or $s3.url .Values.backup.existingClaim .Values.backup.size) -}}
-{{- fail "backup: name an existingClaim, the size of one that is made, or s3.url" -}}
+{{- fail "backup: set existingClaim, size or s3.url" -}}
 {{- end -}}
 {{- if and $s3.url .Values.backup.upload.image -}}
-{{- fail "backup: upload sends away what is in the claim, and with s3.url there is none" -}}
+{{- fail "backup: upload cannot be combined with s3.url, because it reads the snapshots from a claim" -}}
 {{- end -}}
 {{- end -}}
 {{- if and .Values.restore.enabled (not (or .Values.restore.existingClaim .Values.restore.s3Url)) -}}
-{{- fail "restore: name the existingClaim that holds the snapshot, or its s3Url" -}}
+{{- fail "restore: set existingClaim or s3Url to the location of the snapshot" -}}
 {{- end -}}
 {{- if and (or (and .Values.backup.enabled $s3.url) (and .Values.restore.enabled .Values.restore.s3Url)) (not (or $s3.existingSecret $s3.serviceAccountName)) -}}
-{{- fail "backup.s3: name the existingSecret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or a serviceAccountName" -}}
+{{- fail "backup.s3: set existingSecret (a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY) or serviceAccountName" -}}
 {{- end -}}
 {{- if and .Values.leaderService.enabled (eq .Values.serviceAccount.create false) (not .Values.serviceAccount.name) -}}
-{{- fail "leaderService: give the pods a service account, created or named, that may label them" -}}
+{{- fail "leaderService: the pods need a service account to label themselves; set serviceAccount.create or serviceAccount.name" -}}
 {{- end -}}
 {{- if and .Values.httpRoute.enabled (not .Values.httpRoute.parentRefs) -}}
-{{- fail "httpRoute.parentRefs: name at least one gateway" -}}
+{{- fail "httpRoute.parentRefs: at least one gateway is required" -}}
 {{- end -}}
 {{- if and .Values.ingress.enabled (not .Values.ingress.hosts) -}}
-{{- fail "ingress.hosts: name at least one host" -}}
+{{- fail "ingress.hosts: at least one host is required" -}}
 {{- end -}}
 {{- end -}}

@@ -1,9 +1,9 @@
-{{/* The values `jobs`; an upgrade with --reuse-values from an older chart has none. */}}
+{{/* The `jobs` values. They are missing after an upgrade with --reuse-values from an older chart. */}}
 {{- define "kvnode.jobs" -}}
 {{- toYaml (.Values.jobs | default dict) -}}
 {{- end -}}
 
-{{/* Name, labels and annotations of a Job or CronJob: as kvnode.metadata. With "pod" true, of a pod without a Job. */}}
+{{/* Like kvnode.metadata, for a Job or CronJob. Pass "pod" true for a pod that has no Job. */}}
 {{- define "kvnode.jobMetadata" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 {{- $labels := merge (dict) (.pod | default false | ternary $jobs.podLabels nil | default dict) ($jobs.labels | default dict) -}}
@@ -11,7 +11,7 @@
 {{- include "kvnode.metadata" (dict "root" .root "name" .name "component" .component "labels" $labels "annotations" $annotations) -}}
 {{- end -}}
 
-{{/* Labels and annotations of a pod that runs once: (dict "root" $ "component" name). */}}
+{{/* Labels and annotations of a Job pod. Arguments: (dict "root" $ "component" name). */}}
 {{- define "kvnode.jobPodMetadata" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 {{- $own := include "kvnode.releaseLabels" .root | fromYaml -}}
@@ -24,7 +24,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* The head of the spec of a pod that runs once, beside the nodes: (dict "root" $ "fsGroup" bool "account" name). */}}
+{{/* Common fields of a Job's pod spec. Arguments: (dict "root" $ "fsGroup" bool "account" name). */}}
 {{- define "kvnode.jobPod" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 restartPolicy: Never
@@ -58,12 +58,12 @@ tolerations:
 {{- end }}
 {{- end -}}
 
-{{/* Resources and security of each container of such a pod: (dict "root" $ "resources" map); the last may be missing. */}}
+{{/* Resources and security context of a Job container. Arguments: (dict "root" $ "resources" map); "resources" is optional. */}}
 {{- define "kvnode.jobContainer" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 {{- $resources := $jobs.resources | default dict }}
 {{- if hasKey . "resources" }}
-{{- /* What a section of its own has by default and no longer names was taken away: only others are added. */}}
+{{- /* If one of the section's default entries is missing, the user removed it. Inherit only the other entries from `jobs`. */}}
 {{- $others := dict "requests" (omit ($resources.requests | default dict) "cpu" "memory") "limits" (omit ($resources.limits | default dict) "memory") }}
 {{- $resources = merge (dict) .resources $others }}
 {{- end }}
@@ -77,7 +77,7 @@ securityContext:
 {{- end }}
 {{- end -}}
 
-{{/* Where S3-compatible storage is, and who asks; the names that every such tool knows. */}}
+{{/* S3 endpoint and credentials, in the standard AWS environment variables. */}}
 {{- define "kvnode.s3Env" -}}
 {{- $s3 := .Values.backup.s3 -}}
 - name: AWS_REGION
@@ -101,12 +101,12 @@ securityContext:
 {{- end }}
 {{- end -}}
 
-{{/* Not empty: a Job runs before the objects of the release exist. */}}
+{{/* Non-empty if a hook Job runs before the release's objects are created or updated. */}}
 {{- define "kvnode.runsFirst" -}}
 {{- if or (include "kvnode.makesSecrets" .) .Values.membership.preUpgradeHook -}}true{{- end -}}
 {{- end -}}
 
-{{/* Annotations of what such a Job needs: there during the install or upgrade only. */}}
+{{/* Annotations for the objects that a hook Job needs. They exist only during the install or upgrade. */}}
 {{- define "kvnode.hookAnnotations" -}}
 helm.sh/hook: {{ . }}
 helm.sh/hook-weight: "-20"
@@ -114,8 +114,8 @@ helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end -}}
 
 {{/*
-A service account for the time of a hook, with a Role:
-(dict "root" $ "name" name "component" name "hook" events "rules" list). Without `hook` it stays.
+ServiceAccount, Role and RoleBinding for a Job. With "hook", they exist only while that hook runs. Arguments:
+(dict "root" $ "name" name "component" name "hook" events "rules" list)
 */}}
 {{- define "kvnode.jobAccount" -}}
 {{- $annotations := dict -}}

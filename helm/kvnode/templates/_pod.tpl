@@ -1,6 +1,6 @@
 {{- /*
-The pod of a node, voter or read replica: (dict "root" $ "component" "server" | "reader" "headless" name "selector" map
-"mode" storage mode "resources" map …).
+Pod spec of a voter or read replica. Arguments:
+(dict "root" $ "component" "server" | "reader" "own" StatefulSet "headless" Service "selector" map "mode" storageMode)
 */ -}}
 {{- define "kvnode.podSpec" -}}
 {{- $selector := .selector -}}
@@ -13,7 +13,7 @@ The pod of a node, voter or read replica: (dict "root" $ "component" "server" | 
 {{- $reads := $reader | ternary .Values.readReplicas dict -}}
 serviceAccountName: {{ include "kvnode.serviceAccountName" . | quote }}
 automountServiceAccountToken: false
-# A Service that is called kvnode would give every pod KVNODE_PORT and more.
+# Otherwise a Service named kvnode would inject KVNODE_PORT and similar variables into every pod.
 enableServiceLinks: false
 terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
 {{- with .Values.image.pullSecrets }}
@@ -67,7 +67,7 @@ affinity:
 {{- $spread = append $spread (dict "maxSkew" 1 "topologyKey" $key "whenUnsatisfiable" (eq $how "hard" | ternary "DoNotSchedule" "ScheduleAnyway") "labelSelector" (dict "matchLabels" $selector)) }}
 {{- end }}
 {{- end }}
-{{- /* A constraint without a selector would count no pods. */}}
+{{- /* A constraint without a selector would match no pods. */}}
 {{- $more := list }}
 {{- range $reads.topologySpreadConstraints | default .Values.topologySpreadConstraints }}
 {{- $constraint := . }}
@@ -89,7 +89,7 @@ containers:
     args:
       - agent
       - --node-name=$(POD_NAME)
-      # A name, looked up at each dial: the pod's address changes with every restart.
+      # Advertise a DNS name, resolved on every connection, because the pod's IP address changes when it is recreated.
       - --advertise=$(POD_NAME).{{ $headless }}.$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
       - --join-srv=_raft._tcp.{{ include "kvnode.headless" . }}.$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
       - {{ printf "--data-dir=%s" $storage.mountPath | quote }}
@@ -106,7 +106,7 @@ containers:
       - --config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml
       {{- end }}
       {{- if include "kvnode.usesApi" . }}
-      # Whether this pod is scaled away, and not only restarted, is known to the API server alone.
+      # Only the API server knows whether this pod is being scaled down or just restarted.
       - --kubernetes-statefulset={{ $own }}
       {{- end }}
       {{- if and .Values.leaderService.enabled (not $reader) }}
@@ -144,7 +144,7 @@ containers:
     envFrom:
       {{- include "kvnode.evaluated" (dict "value" . "root" $.root) | nindent 6 }}
     {{- end }}
-    # A node that cannot start says why, and what to do, in its last line: so `kubectl describe pod` shows it.
+    # If the node cannot start, its last log line gives the cause and the fix. This shows it in `kubectl describe pod`.
     terminationMessagePolicy: FallbackToLogsOnError
     ports:
       - name: http
@@ -180,8 +180,8 @@ containers:
     {{- if .Values.preStopSeconds }}
     lifecycle:
       preStop:
-        # Endpoints are updated while the pod is being stopped; a request that still comes meanwhile is answered. Not the
-        # `sleep` action, which Kubernetes has only since 1.30.
+        # Keep serving requests until the pod has left the Service's endpoints. The built-in `sleep` action would
+        # require Kubernetes 1.30.
         exec:
           command: [sleep, {{ .Values.preStopSeconds | toString | quote }}]
     {{- end }}
@@ -203,7 +203,7 @@ volumes:
 {{- end -}}
 {{- end -}}
 
-{{- /* The node's environment, mounts and volumes: what `extraEnv` and the others may replace. */ -}}
+{{- /* Environment, mounts and volumes of a node. `extraEnv`, `extraVolumeMounts` and `extraVolumes` can replace entries. */ -}}
 {{- define "kvnode.podEnv" -}}
 - name: POD_NAME
   valueFrom:
@@ -251,7 +251,7 @@ volumes:
   readOnly: true
 {{- end }}
 {{- if .Values.tls.enabled }}
-# The folder and not a file in it: what changes in the Secret is then seen here, and read without a restart.
+# Mount the directory, not single files, so that the node sees updates to the Secret without a restart.
 - name: tls
   mountPath: /etc/kvnode/tls
   readOnly: true
@@ -298,7 +298,7 @@ volumes:
         path: secret
 {{- end }}
 {{- if include "kvnode.usesApi" . }}
-# A token of its own that Kubernetes renews, instead of the account's; the kubelet's namespace file besides.
+# A short-lived token that the kubelet rotates, with the cluster's CA and the namespace.
 - name: api-access
   {{- include "kvnode.apiAccess" . | nindent 2 }}
 {{- end }}
@@ -321,12 +321,15 @@ volumes:
 {{- end -}}
 {{- end -}}
 
-{{- /* Claim template of perPod volumes: (dict "root" $ "selector" map "size" text "class" text); the class may be missing. */ -}}
+{{- /*
+Claim template for perPod storage. Arguments: (dict "root" $ "selector" map "size" string "class" string); "class" is
+optional.
+*/ -}}
 {{- define "kvnode.claimTemplate" -}}
 {{- $perPod := .root.Values.persistence.perPod -}}
 metadata:
   name: data
-  {{- /* Never the chart's version here: these cannot be changed later. */}}
+  {{- /* Claim templates are immutable, so the labels must not include the chart version. */}}
   labels:
     {{- toYaml (merge (dict) .selector $perPod.labels) | nindent 4 }}
   {{- with $perPod.annotations }}
@@ -348,7 +351,7 @@ spec:
   {{- end }}
 {{- end -}}
 
-{{- /* Annotations of the pods: the settings' checksum restarts them when a setting changes. */ -}}
+{{- /* Pod annotations. The checksum triggers a rolling restart when `settings` changes. */ -}}
 {{- define "kvnode.podAnnotations" -}}
 {{- $annotations := merge (dict) .Values.podAnnotations .Values.commonAnnotations -}}
 {{- if .Values.settings -}}

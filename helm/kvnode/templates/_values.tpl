@@ -1,9 +1,10 @@
 {{/*
-Every template begins with this. It changes .Values, which all of them share:
-- What is missing gets its default: an empty key (`podAnnotations:`) deletes it, and `--reuse-values` brings an older chart's.
-- `global` and `openshift` are put where the templates look.
+Normalize .Values in place. Every template includes this first.
+- Missing values get their defaults. A value is missing if its key is empty (`podAnnotations:`), or after
+  `--reuse-values` from an older chart.
+- `global` and `openshift` are applied to the values that the templates read.
 - `peerSecret.generate` is turned on for a new install with ACLs.
-- A pull Secret or a host that is only a name becomes a map.
+- Pull Secrets and Ingress hosts given as strings are converted to maps.
 */}}
 {{- define "kvnode.values" -}}
 {{- if not (hasKey .Values "complete") -}}
@@ -11,7 +12,10 @@ Every template begins with this. It changes .Values, which all of them share:
 {{- $scaled := kindIs "invalid" .Values.replicas -}}
 {{- include "kvnode.filled" (list .Values (.Files.Get "files/defaults.json" | fromJson) false) -}}
 {{- if and (regexMatch "^[0-9]" .Release.Name) (not .Values.fullnameOverride) -}}
-{{- /* Version 0.1.0 began with the digit too, which Kubernetes takes since 1.36. Another name would be another cluster. */ -}}
+{{- /*
+Chart 0.1.0 kept a leading digit, which Kubernetes accepts since 1.36. Keep that name: a new one would create a new
+cluster.
+*/ -}}
 {{- $name := default .Chart.Name .Values.nameOverride -}}
 {{- $old := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) | trunc 52 | trimSuffix "-" -}}
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $old }}{{ $_ := set .Values "fullnameOverride" $old }}{{ end -}}
@@ -24,7 +28,7 @@ Every template begins with this. It changes .Values, which all of them share:
 {{- if $scaled }}{{ $_ := set .Values "replicas" ($present | empty | ternary 3 (get (default dict $present) "replicas" | int)) }}{{ end -}}
 {{- if not .Values.persistence.perPod.storageClass -}}
 {{- $class := $present | empty | ternary $global.storageClass "" -}}
-{{- /* Kubernetes lets nobody change the class of claims that are there. */ -}}
+{{- /* The StorageClass of an existing claim template is immutable. */ -}}
 {{- range $present.volumeClaimTemplates -}}
 {{- if eq .metadata.name "data" }}{{ $class = .spec.storageClassName | default "" }}{{ end -}}
 {{- end -}}
@@ -75,9 +79,9 @@ exists, and if so creates a secret that still accepts peers without one.
 {{- end -}}
 
 {{/*
-Give a map the entries that it lacks: (list map defaults whole). `merge` would also replace `false` and 0. The default of a map
-with free keys, such as `resources`, stands behind the key "": it counts where the whole section is missing; an empty key
-takes it away.
+Add missing entries to a map. Arguments: (list map defaults whole). `merge` is unsuitable because it also replaces
+`false` and 0. The default of a free-form map such as `resources` is stored under the key "". It applies only if the
+whole enclosing section is missing, so that an empty key clears the map.
 */}}
 {{- define "kvnode.filled" -}}
 {{- $values := first . -}}
@@ -96,8 +100,8 @@ takes it away.
 {{- end -}}
 
 {{/*
-The chart's list, in which an entry of the user's replaces the one with the same key, since Kubernetes takes no key twice:
-(dict "root" $ "own" text "more" list "key" "name").
+Merge a user's list into the chart's list. A user entry replaces the chart's entry with the same key, because Kubernetes
+rejects duplicates. Arguments: (dict "root" $ "own" yaml "more" list "key" "name").
 */}}
 {{- define "kvnode.replaced" -}}
 {{- $key := .key -}}
@@ -106,7 +110,7 @@ The chart's list, in which an entry of the user's replaces the one with the same
 {{- range $more -}}
 {{- $taken = append $taken (get . $key) -}}
 {{- if and (hasKey . "value") (not (kindIs "string" .value)) -}}
-{{- /* `value: 5` in a variable: Kubernetes wants text. */ -}}
+{{- /* Kubernetes requires a string as the value of an environment variable, so convert `value: 5`. */ -}}
 {{- $_ := set . "value" (kindIs "invalid" .value | ternary "" (toJson .value)) -}}
 {{- end -}}
 {{- end -}}

@@ -1,7 +1,7 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-Access rules: the Secrets' Job makes the tokens, which the nodes and their clients mount; this one tells the cluster what those may
-do. It can be repeated, as Argo CD does.
+The secrets Job generates the tokens that nodes and clients mount. This Job registers those tokens and their policies in
+the cluster. It is idempotent, because Argo CD runs it on every sync.
 */ -}}
 {{- if include "kvnode.acl" . }}
 {{- $name := printf "%s-acl" (include "kvnode.fullname" .) }}
@@ -19,7 +19,8 @@ kind: Job
 metadata:
   {{- include "kvnode.jobMetadata" (dict "root" . "name" $name "component" "acl" "annotations" (dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-weight" "5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded")) | nindent 2 }}
 spec:
-  # After a restore, which takes access rules over only where there are none. Nodes that are restarted one by one may not know access rules yet.
+  # This runs after a restore, which imports ACLs only into a cluster that has none. It needs retries because some nodes
+  # may not have ACLs enabled yet during a rolling restart.
   backoffLimit: 8
   activeDeadlineSeconds: 900
   template:
@@ -83,10 +84,10 @@ apiVersion: v1
 kind: Secret
 metadata:
   {{- include "kvnode.metadata" (dict "root" . "name" $reviewer "component" "acl" "annotations" (dict "kubernetes.io/service-account.name" $reviewer)) | nindent 2 }}
-# Kubernetes puts the token in.
+# Kubernetes fills in the token.
 type: kubernetes.io/service-account-token
 ---
-# May ask who a token belongs to, and what somebody may do. There is no such right for one namespace.
+# Allows TokenReviews and SubjectAccessReviews. These permissions cannot be limited to a namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:

@@ -19,8 +19,9 @@ spec:
       storage: {{ .Values.backup.size | quote }}
 ---
 {{- /*
-A class with WaitForFirstConsumer makes a volume only for a pod, and `--wait`, Flux and Argo CD wait for the volume. So one pod
-uses it right away. A Job cannot be changed: another template makes another Job.
+With WaitForFirstConsumer, a volume is provisioned only when a pod uses it, but `--wait`, Flux and Argo CD wait for the
+claim to be bound. This Job therefore mounts it immediately. Jobs are immutable, so the name includes a hash of the pod
+template.
 */}}
 {{- $pod := include "kvnode.claimPod" (dict "root" . "claim" $claim) }}
 apiVersion: batch/v1
@@ -57,7 +58,7 @@ spec:
           {{- include "kvnode.jobPod" (dict "root" . "account" (empty $s3.url | ternary "" $s3.serviceAccountName) "fsGroup" true) | nindent 10 }}
           {{- $upload := .Values.backup.upload.image }}
           {{- if $upload }}
-          # Saved and checked first; only then is anything sent.
+          # Saving is an init container, so the upload starts only after the snapshot has been checked.
           initContainers:
           {{- else }}
           containers:
@@ -100,7 +101,7 @@ spec:
                 - name: backup
                   mountPath: /backup
                 {{- end }}
-                # To unpack what was saved and look at it; the root file system is read-only.
+                # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
                 - name: tmp
                   mountPath: /tmp
                 {{- with include "kvnode.clientMounts" . }}

@@ -14,7 +14,7 @@ spec:
     algorithm: ECDSA
     size: 256
     rotationPolicy: Always
-  # Pods are clients of each other, too.
+  # The pods also connect to each other as clients.
   usages: [digital signature, server auth, client auth]
   dnsNames:
     {{- include "kvnode.tlsNames" (list . .Release.Namespace) | nindent 4 }}

@@ -1,9 +1,8 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-One file for each pod that may found the cluster; the agent of kvnode-1 reads kvnode-1.toml and goes on without it when
-there is none. So a pod that `kubectl scale` adds has no number and can only join, whatever it finds when it starts. The
-StatefulSet does not mention the number: changing `replicas` changes this object and restarts nobody, and a node that
-holds data does not look at it.
+One file for each pod that may bootstrap the cluster. Pod kvnode-1 reads kvnode-1.toml and ignores a missing file. A pod
+added by `kubectl scale` therefore has no bootstrap_expect and can only join. The number is not in the pod template, so
+changing `replicas` restarts no pods. Nodes that already have data ignore it.
 */ -}}
 apiVersion: v1
 kind: ConfigMap

@@ -1,6 +1,6 @@
 {{- include "kvnode.values" . -}}
 {{- if .Values.ingress.enabled }}
-{{- /* ingress-nginx would speak plain HTTP to the pods. Other controllers: docs/operations/kubernetes.md. */}}
+{{- /* ingress-nginx uses plain HTTP to the pods by default. For other controllers, see docs/operations/kubernetes.md. */}}
 {{- $annotations := include "kvnode.https" . | empty | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress

@@ -1,10 +1,10 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-Where everything is denied, the pods of Jobs could not ask the nodes, DNS or the API server, nor send a backup away. Nobody may
-connect to them. Those that run before the release's objects exist have a policy of their own for that time.
+Allow all egress and no ingress for Job pods. In a default-deny namespace they could not otherwise reach the nodes, DNS,
+the API server or backup storage. Hooks that run before the release's objects exist get a temporary policy of their own.
 */ -}}
 {{- if .Values.networkPolicy.enabled }}
-{{- /* With nothing but `helm test` to run, it is there for the time of the test. */}}
+{{- /* If `helm test` is the only Job, the policy exists only during the test. */}}
 {{- $stays := or .Values.backup.enabled .Values.restore.enabled (include "kvnode.runsFirst" .) }}
 {{- if or $stays .Values.tests.enabled }}
 apiVersion: networking.k8s.io/v1

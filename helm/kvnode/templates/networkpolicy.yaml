@@ -9,7 +9,7 @@ spec:
     {{- include "kvnode.nodeSelector" . | nindent 4 }}
   policyTypes: [Ingress, Egress]
   ingress:
-    # Raft: among the pods, nobody else.
+    # Only kvnode pods may connect to the Raft port.
     - from:
         - podSelector:
             {{- include "kvnode.nodeSelector" . | nindent 12 }}
@@ -45,8 +45,8 @@ spec:
           protocol: TCP
         - port: {{ .Values.ports.http }}
           protocol: TCP
-    # DNS, wherever it is (in a pod, on the node, outside). TCP too: answers for a dozen pods do not fit into
-    # one datagram.
+    # DNS servers can run in a pod, on the host or outside the cluster. TCP is needed because the response for a dozen
+    # pods does not fit in one datagram.
     - ports:
         {{- range .Values.networkPolicy.dnsPorts }}
         - port: {{ . }}
@@ -55,7 +55,7 @@ spec:
           protocol: TCP
         {{- end }}
     {{- if or (include "kvnode.usesApi" .) (include "kvnode.reviewsTokens" .) }}
-    # The API server has an address that no selector finds.
+    # No selector can match the API server's address.
     - ports:
         {{- range .Values.networkPolicy.apiServerPorts }}
         - port: {{ . }}

@@ -3,7 +3,7 @@
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  {{- /* Uninstalling must not delete data, as it does not with claims of their own. */}}
+  {{- /* Keep the data on uninstall, as with per-pod claims. */}}
   {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.sharedClaim" .) "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 spec:
   accessModes: [ReadWriteMany]

@@ -10,7 +10,7 @@ metadata:
   {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.readHeadless" .) "component" "reader-peers") | nindent 2 }}
 spec:
   clusterIP: None
-  # The leader reaches them by their names before they are ready: that is how they become it.
+  # A read replica becomes ready only after the leader has reached it by name.
   publishNotReadyAddresses: true
   {{- with include "kvnode.ipFamilies" . }}
   {{- . | nindent 2 }}
@@ -43,7 +43,7 @@ spec:
   {{- if not .Values.readReplicas.autoscaling.enabled }}
   replicas: {{ .Values.readReplicas.replicas }}
   {{- else }}
-  {{- /* The autoscaler says how many. A field that is only left out would become 1, and pods and claims would go. */}}
+  {{- /* Preserve the autoscaler's count. Omitting the field would reset it to 1 and delete pods and their claims. */}}
   {{- with (lookup "apps/v1" "StatefulSet" .Release.Namespace $name).spec }}
   replicas: {{ max (int .replicas) (int $.Values.readReplicas.autoscaling.minReplicas) }}
   {{- end }}
@@ -54,7 +54,7 @@ spec:
   minReadySeconds: {{ .Values.minReadySeconds }}
   revisionHistoryLimit: {{ .Values.revisionHistoryLimit }}
   {{- if eq $mode "perPod" }}
-  # Copies of what the voters hold: nothing is lost with them.
+  # Read replicas hold only copies, so deleting their claims loses no data.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Delete
     whenScaled: Delete

@@ -1,5 +1,5 @@
 {{- include "kvnode.values" . -}}
-{{- /* After the first install only: an upgrade never restores anything. */ -}}
+{{- /* This runs only after the first install. Upgrades never restore a snapshot. */ -}}
 {{- if .Values.restore.enabled }}
 {{- $url := .Values.restore.s3Url }}
 {{- $name := include "kvnode.named" (list . "restore" "Job") }}
@@ -43,7 +43,7 @@ spec:
               mountPath: /backup
               readOnly: true
             {{- end }}
-            # To unpack the snapshot and look at it; the root file system is read-only.
+            # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
             - name: tmp
               mountPath: /tmp
             {{- with include "kvnode.clientMounts" . }}

@@ -7,14 +7,14 @@ metadata:
   {{- include "kvnode.metadata" (dict "root" . "name" $fullname) | nindent 2 }}
 rules:
   {{- if .Values.membership.automaticRemoval }}
-  # How many pods there are to be: nothing else tells a pod that is scaled away from one that restarts.
+  # A pod needs spec.replicas to distinguish a scale-down from a restart.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [{{ $fullname }}{{ if .Values.readReplicas.enabled }}, {{ include "kvnode.readName" . }}{{ end }}]
     verbs: [get]
   {{- end }}
   {{- if .Values.leaderService.enabled }}
-  # The leader's label. Kubernetes cannot narrow this to the pods' own names, which grow with the replicas.
+  # For the leader label. This cannot be limited with resourceNames, because the pod names change with scaling.
   - apiGroups: [""]
     resources: [pods]
     verbs: [patch]

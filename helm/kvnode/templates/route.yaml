@@ -15,7 +15,7 @@ spec:
   port:
     targetPort: http
   tls:
-    # With TLS in the pods the router passes it through: the certificate is the pods'.
+    # If the pods serve HTTPS, the router passes TLS through and clients see the pods' certificate.
     termination: {{ include "kvnode.https" . | empty | ternary "edge" "passthrough" }}
     insecureEdgeTerminationPolicy: Redirect
   wildcardPolicy: None

@@ -1,7 +1,7 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-Ahead of an upgrade that lowers `replicas`: the members that go are removed while all of them still run. The StatefulSet says
-whether there is a cluster yet, and whether it gets smaller: Argo CD runs this at every sync, the first one too.
+Before an upgrade lowers `replicas`, remove the departing members while they are still running. Argo CD runs this on
+every sync, including the first, so the Job checks that the StatefulSet exists and is shrinking.
 */ -}}
 {{- if and .Values.membership.preUpgradeHook (gt (int .Values.replicas) 0) }}
 {{- $name := include "kvnode.named" (list . "scale" "Job") }}

@@ -1,8 +1,8 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-Makes Secrets once and keeps them: nothing random is in a template, where it would change with every rendering (Argo CD has no
-`lookup`). Each is made if it is not there; an upgrade or a second run changes nothing. The certificate is renewed by the
-CronJob, and the pods read it without a restart.
+A Job generates the Secrets, because a random value in a template would change on every render (Argo CD has no
+`lookup`). It creates only missing Secrets, so it is idempotent. The CronJob renews the certificate, and the pods reload
+it without a restart.
 */ -}}
 {{- if include "kvnode.makesSecrets" . }}
 {{- $name := include "kvnode.named" (list . "secrets" "CronJob") }}
@@ -12,7 +12,7 @@ CronJob, and the pods read it without a restart.
 {{- if and .Values.peerSecret.generate (not .Values.peerSecret.existingSecret) }}{{ $names = append $names (include "kvnode.peerSecretName" .) }}{{ end }}
 {{- if include "kvnode.acl" . }}{{ $names = append $names (printf "%s-acl" (include "kvnode.fullname" .)) }}{{ end }}
 {{- $mend := dict "apiGroups" (list "") "resources" (list "secrets") "resourceNames" $names "verbs" (list "get" "patch") }}
-{{- /* Kubernetes cannot narrow "create" to a name: this right ends with the hook. */}}
+{{- /* RBAC cannot limit "create" to a name, so this permission exists only while the hook runs. */}}
 {{- $make := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create") }}
 {{- $rules := list $make $mend }}
 {{- if .Values.peerSecret.automatic }}
@@ -74,7 +74,7 @@ containers:
       - {{ printf "--tls-name=%s" . | quote }}
       {{- end }}
       {{- end }}
-      {{- /* The renewal may not read the StatefulSet, so it leaves an automatic secret to the hook. */}}
+      {{- /* The renewal CronJob cannot read the StatefulSet, so only the hook creates an automatic peer secret. */}}
       {{- if and .root.Values.peerSecret.generate (not .root.Values.peerSecret.existingSecret) (or .automatic (not .root.Values.peerSecret.automatic)) }}
       - --peer-secret={{ include "kvnode.peerSecretName" .root }}
       - --peer-secret-key={{ .root.Values.peerSecret.key }}
@@ -90,7 +90,7 @@ containers:
       {{- end }}
     {{- if .generated }}
     env:
-      # Not the release's, which is fixed when the chart is rendered: kustomize may put all of it elsewhere.
+      # Read the namespace at run time, because kustomize may move the rendered objects to another one.
       - name: POD_NAMESPACE
         valueFrom:
           fieldRef:

@@ -5,7 +5,7 @@ metadata:
   {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.headless" .) "component" "peers" "labels" .Values.headlessService.labels "annotations" .Values.headlessService.annotations) | nindent 2 }}
 spec:
   clusterIP: None
-  # Pods must find each other before any of them is ready: readiness needs a leader, a leader needs peers.
+  # Pods must discover each other before they are ready, because readiness requires an elected leader.
   publishNotReadyAddresses: true
   {{- with include "kvnode.ipFamilies" . }}
   {{- . | nindent 2 }}
@@ -13,7 +13,7 @@ spec:
   selector:
     {{- include "kvnode.selectorLabels" . | nindent 4 }}
   ports:
-    # The name is what SRV look-ups ask for: _raft._tcp.
+    # SRV lookups use this port name: _raft._tcp.
     - name: raft
       port: {{ .Values.ports.raft }}
       targetPort: raft

@@ -8,7 +8,7 @@ spec:
   {{- include "kvnode.serviceSpec" (dict "root" . "service" .Values.leaderService "path" "leaderService") | nindent 2 }}
   selector:
     {{- include "kvnode.selectorLabels" . | nindent 4 }}
-    # Set and taken away by the pods themselves. It may point at the old leader for a moment: every pod takes
-    # every request, so that costs one hop and nothing else.
+    # The pods maintain this label themselves. It can briefly point to the old leader, which costs only an extra hop
+    # because any pod can serve any request.
     kvnode/leader: "true"
 {{- end }}

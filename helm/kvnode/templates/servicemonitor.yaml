@@ -13,10 +13,10 @@ spec:
     matchLabels:
       {{- include "kvnode.releaseLabels" . | nindent 6 }}
       {{- if not .Values.readReplicas.enabled }}
-      # The headless Service alone: it has the pods that are not ready too, and each of them once.
+      # Select only the headless Service, which lists each pod once, including unready pods.
       app.kubernetes.io/component: peers
       {{- else }}
-    # The headless Services alone: they have the pods that are not ready too, and each of them once.
+    # Select only the headless Services, which list each pod once, including unready pods.
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In

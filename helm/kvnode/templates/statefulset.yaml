@@ -10,8 +10,8 @@ metadata:
 spec:
   serviceName: {{ include "kvnode.headless" . }}
   replicas: {{ .Values.replicas }}
-  # All at once: a quorum needs most of them, so that waiting for the first to be ready would wait forever.
-  # A broken rollout also heals by itself when it is rolled back.
+  # Start all pods together. Readiness requires a quorum, so waiting for the first pod would block forever. This also
+  # lets a rollback repair a failed rollout.
   podManagementPolicy: Parallel
   updateStrategy:
     type: {{ .Values.updateStrategy.type }}
@@ -31,7 +31,7 @@ spec:
       {{- include "kvnode.selectorLabels" . | nindent 6 }}
   template:
     metadata:
-      {{- /* Not the chart's version: a new chart alone restarts nobody. */}}
+      {{- /* Omit the chart version, so that a chart upgrade alone does not restart the pods. */}}
       labels:
         {{- toYaml (merge (include "kvnode.selectorLabels" . | fromYaml) .Values.podLabels .Values.commonLabels) | nindent 8 }}
       {{- with include "kvnode.podAnnotations" . }}

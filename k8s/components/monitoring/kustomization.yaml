@@ -1,4 +1,4 @@
-# For clusters with the Prometheus operator. The alerts and the dashboard are in the chart.
+# Requires the Prometheus Operator. The alerts and the dashboard are available only in the Helm chart.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

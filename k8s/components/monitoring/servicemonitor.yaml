@@ -7,7 +7,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: kvnode
       app.kubernetes.io/instance: kvnode
-      # The headless Service alone: it has the pods that are not ready too, and each of them once.
+      # Select only the headless Service, which lists each pod once, including unready pods.
       app.kubernetes.io/component: peers
   endpoints:
     - port: http

@@ -14,9 +14,9 @@ spec:
     algorithm: ECDSA
     size: 256
     rotationPolicy: Always
-  # Pods are clients of each other, too.
+  # The pods also connect to each other as clients.
   usages: [digital signature, server auth, client auth]
-  # For the namespace "kvnode".
+  # These names assume the namespace "kvnode".
   dnsNames:
     - localhost
     - kvnode

@@ -1,4 +1,4 @@
-# TLS on both ports, by cert-manager. Name your Issuer in certificate.yaml.
+# TLS on both ports, with certificates from cert-manager. Set your Issuer in certificate.yaml.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
@@ -15,6 +15,6 @@ patches:
       # For `kubectl exec … kvnode members`.
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: CONSUL_HTTP_ADDR, value: "https://localhost:8500"}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: CONSUL_CACERT, value: /etc/kvnode/tls/ca.crt}}
-      # The folder and not a file in it: what changes in the Secret is then seen there, and read without a restart.
+      # Mount the directory, not single files, so that the node sees updates to the Secret without a restart.
       - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /etc/kvnode/tls, readOnly: true}}
       - {op: add, path: /spec/template/spec/volumes/-, value: {name: tls, secret: {secretName: kvnode-tls}}}

@@ -1,6 +1,6 @@
-# A ConfigMap as a configuration centre, in every way there is: made from literals, files, a folder's files and an env
-# file; used as environment, as arguments and as files. It ends at 1 MiB, and nobody hears of a change: the Job copies it
-# into kvnode, where neither is so.
+# Creates ConfigMaps from literals, files and an env file, and uses them as environment variables, arguments and files.
+# A ConfigMap is limited to 1 MiB and does not notify applications of changes, so a Job copies the data into kvnode,
+# which has neither limitation.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [node.yaml, import.yaml]

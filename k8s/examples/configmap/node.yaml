@@ -35,14 +35,14 @@ spec:
             - --data-dir=/data
             - --client=0.0.0.0
             - --bootstrap
-            # As an argument.
+            # Use a ConfigMap value as an argument.
             - --log-format=$(LOG_FORMAT)
-            # As files, in order of name.
+            # Use ConfigMap entries as configuration files. They are loaded in name order.
             - --config-file=/etc/kvnode
           env:
             - name: LOG_FORMAT
               valueFrom: {configMapKeyRef: {name: node-literals, key: log-format}}
-            # As the environment: flags win over it, it wins over files.
+            # Use a ConfigMap value as an environment variable. It overrides files, and flags override it.
             - name: KVNODE_DATACENTER
               valueFrom: {configMapKeyRef: {name: node-literals, key: datacenter}}
           ports:

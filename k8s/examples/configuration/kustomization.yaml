@@ -1,12 +1,12 @@
-# A program that gets its configuration from the store: an init container writes the files before it starts, a sidecar
-# keeps them current, and kvnode exec --watch starts it again when its variables change.
+# An application that gets its configuration from the store. An init container writes the files before it starts, a
+# sidecar keeps them up to date, and `kvnode exec --watch` restarts it when its environment variables change.
 #
 #   kubectl apply -k k8s/base && kubectl apply -k k8s/examples/configuration
 #   kubectl exec kvnode-0 -- kvnode kv import --prefix shop/ files/motd=hello env/COLOUR=blue
 #   kubectl logs deployment/shop -c shop -f
 #   kubectl exec kvnode-0 -- kvnode kv put shop/env/COLOUR green
 #
-# Until there are keys, the init container fails and is tried again.
+# The init container fails and is retried until the keys exist.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [shop.yaml]

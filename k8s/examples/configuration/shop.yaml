@@ -34,7 +34,7 @@ spec:
           env: *store
           securityContext: *restricted
           volumeMounts: *files
-        # A program in another image reads the files only, unless kvnode is installed there, too.
+        # An application image that does not include kvnode can use the files, but not `kvnode exec`.
         - name: shop
           image: kvnode
           args:

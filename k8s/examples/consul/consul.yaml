@@ -1,5 +1,5 @@
-# A Consul cluster as it is written by hand, with nothing changed but the image. kvnode takes Consul's flags: those
-# that mean nothing to it are logged and skipped. `curl POD_IP:8500` answers <a href="/ui/">Moved Permanently</a>.
+# A typical Consul manifest with only the image changed. kvnode accepts Consul's flags, and logs and ignores those that
+# do not apply. `curl POD_IP:8500` returns <a href="/ui/">Moved Permanently</a>.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,5 +1,5 @@
-# The one NFS claim of all pods. Its folder must be writable for everybody (the image's user is not root), and so
-# must the folders that the kubelet makes in it: they get their parent's mode.
+# The NFS claim that all pods share. Its directory must be world-writable, because the image does not run as root and
+# the subdirectories that the kubelet creates inherit its mode.
 apiVersion: v1
 kind: PersistentVolume
 metadata:

@@ -1,5 +1,5 @@
-# The successor of post-and-get: each pod finds its peers by their SRV records, and shows what all of them hold.
-# Apply it over the running one, or alone.
+# Extends post-and-get: each pod discovers its peers through SRV records and shows the data on all of them. Apply it on
+# top of that example or by itself.
 #
 #   kubectl apply -k k8s/examples/post-and-get-peers
 #   kubectl proxy &

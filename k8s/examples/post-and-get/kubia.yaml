@@ -19,7 +19,7 @@ spec:
   selector:
     app: kubia
   ports:
-    # One port without a name: the API server's proxy (services/kubia-public/proxy) then needs none.
+    # A single unnamed port, so that the proxy URL (services/kubia-public/proxy) needs no port name.
     - {port: 80, targetPort: 8080}
 ---
 apiVersion: apps/v1
@@ -62,7 +62,7 @@ spec:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
           ports:
-            # First, so that the API server's proxy of a pod takes it.
+            # Listed first, because the API server's pod proxy uses the first port.
             - {name: http, containerPort: 8080}
             - {name: raft, containerPort: 8300}
           readinessProbe:

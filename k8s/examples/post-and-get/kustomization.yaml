@@ -1,4 +1,4 @@
-# POST some data, GET it back, delete the pod, GET it again: the classic StatefulSet of two with 1 MiB each.
+# The classic two-pod StatefulSet with 1 MiB volumes: POST some data, GET it, delete the pod, and GET it again.
 #
 #   kubectl apply -k k8s/examples/post-and-get
 #   kubectl proxy &
@@ -10,8 +10,8 @@
 #   curl $api/services/kubia-public/proxy/             # still there, on every pod: they hold the same data
 #   kubectl scale statefulset kubia --replicas 3       # the third joins and gets the data
 #
-# --root-key=note makes / stand for the key "note", which is also at /kv/note. The web page is at /ui/.
-# Two nodes survive no failure: both are needed for a majority. Three are the least that do.
+# --root-key=note maps / to the key "note", which is also available at /kv/note. The web UI is at /ui/. A two-node
+# cluster tolerates no failure, because the quorum needs both nodes. Tolerating a failure takes three.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [kubia.yaml]

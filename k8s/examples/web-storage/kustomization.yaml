@@ -1,5 +1,5 @@
-# The web StatefulSet with storage from an NFS provisioner: ordered names, claims that outlive pods and scaling,
-# a rollout held back by `partition`.
+# A StatefulSet with storage from an NFS provisioner. It demonstrates ordered pod names, claims that outlive their pods,
+# and a staged rollout with `partition`.
 #
 #   kubectl apply -k k8s/examples/web-storage
 #   kubectl get pods -l app=web                                     # web-0, web-1, web-2
@@ -8,7 +8,7 @@
 #   kubectl exec web-0 -- kvnode kv get index.html                  # still there
 #   kubectl patch statefulset web --type merge -p '{"spec":{"updateStrategy":{"rollingUpdate":{"partition":0}}}}'
 #
-# volumes-by-hand.yaml is for machines without a provisioner: make its folders for user 10001 first.
+# Without a provisioner, use volumes-by-hand.yaml. Create its directories for user 10001 first.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [web.yaml]

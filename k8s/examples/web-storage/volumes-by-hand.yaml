@@ -1,5 +1,6 @@
-# Any claim may get any of them. On the machine: install -d -o 10001 -g 10001 /data/web-0 /data/web-1 /data/web-2
-# `Retain` keeps the files when a claim is deleted; `Recycle` would wipe them for the next one.
+# Any claim can bind to any of these volumes. Create the directories on the host first:
+#   install -d -o 10001 -g 10001 /data/web-0 /data/web-1 /data/web-2
+# `Retain` keeps the files when a claim is deleted; `Recycle` would wipe them for the next claim.
 apiVersion: v1
 kind: List
 items:

@@ -1,4 +1,4 @@
-# One machine, volumes made by hand:
+# A single host with statically provisioned volumes:
 #
 #   minikube image build -t kvnode:0.3.0-dev .        # or: docker build … && minikube image load kvnode:0.3.0-dev
 #   kubectl apply -k k8s/overlays/minikube

@@ -1,5 +1,5 @@
-# The kubelet makes hostPath folders as root, and fsGroup does nothing there. So one container runs as root, with
-# no right but this, and gives the folder to the node's user.
+# The kubelet creates hostPath directories as root, and fsGroup has no effect on them. An init container therefore runs
+# as root, with minimal capabilities, and changes the owner to the kvnode user.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

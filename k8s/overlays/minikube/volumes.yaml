@@ -1,5 +1,5 @@
-# A folder of the machine for each pod, given to that pod's claim by `claimRef`. Retain: deleting a claim leaves the
-# folder; to use the volume again after that, remove `spec.claimRef.uid` from it.
+# One host directory per pod, bound to that pod's claim with `claimRef`. With Retain, deleting a claim keeps the
+# directory. To reuse the volume afterwards, remove its `spec.claimRef.uid`.
 apiVersion: v1
 kind: List
 items:

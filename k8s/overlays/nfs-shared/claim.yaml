@@ -1,4 +1,4 @@
-# Change the server and the path, or drop the volume and name a StorageClass.
+# Set the server and the path, or remove the volume and use a StorageClass.
 apiVersion: v1
 kind: PersistentVolume
 metadata:

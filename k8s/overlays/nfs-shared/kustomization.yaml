@@ -1,6 +1,6 @@
-# One ReadWriteMany claim for all pods, each in the folder of its name. Make the claim's folder writable first: the
-# kubelet makes kvnode-0, kvnode-1 … as root with the mode of their parent, and fsGroup does nothing on NFS. On the
-# server: install -d -m 2770 -g 10001 /exports/kvnode, or chmod 0777.
+# One ReadWriteMany claim with a directory per pod. The kubelet creates these directories as root with the parent's
+# mode, and fsGroup has no effect on NFS. Make the parent writable on the server first, with `install -d -m 2770 -g
+# 10001 /exports/kvnode` or `chmod 0777`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,6 +1,5 @@
-# A claim for each pod from a StorageClass that an NFS provisioner serves. Change the class to yours.
-# Read "Network file systems" in docs/operations/kubernetes.md first: an NFS server that answers before it has synced loses
-# what kvnode has confirmed.
+# One claim per pod from an NFS provisioner. Change the StorageClass to yours. Read "Network file systems" in
+# docs/operations/kubernetes.md first: an NFS server that responds before it has synced can lose acknowledged writes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-# For the provisioner "nfs-subdir-external-provisioner", which makes a folder with mode 0777 for each claim.
+# For nfs-subdir-external-provisioner, which creates a directory with mode 0777 for each claim.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -6,7 +6,7 @@ metadata:
 provisioner: k8s-sigs.io/nfs-subdir-external-provisioner
 reclaimPolicy: Retain
 mountOptions:
-  # Wait for the server instead of giving an error in the middle of a write, which would stop the node.
+  # Wait for the server instead of failing a write, which would stop the node.
   - hard
   - nfsvers=4.1
 parameters:

@@ -1,5 +1,5 @@
-# Three zones, three hosts, or it does not start; the restricted Pod Security Standard; TLS by cert-manager; metrics.
-# Change the StorageClass, the sizes, the Issuer and the image to yours.
+# Production setup: pods on three hosts in three zones (required), the restricted Pod Security Standard, TLS from
+# cert-manager, and metrics. Adjust the StorageClass, the sizes, the Issuer and the image.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: kvnode
@@ -20,7 +20,7 @@ patches:
       - op: replace
         path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage
         value: 20Gi
-      # One pod at a time on a volume, whatever happens to a node.
+      # Never let two pods mount the same volume, even after a host failure.
       - op: replace
         path: /spec/volumeClaimTemplates/0/spec/accessModes
         value: [ReadWriteOncePod]
@@ -32,7 +32,7 @@ patches:
         value: DoNotSchedule
   - target: {kind: NetworkPolicy, name: kvnode}
     patch: |
-      # HTTP only for namespaces that say so, and for Prometheus.
+      # Allow HTTP only from labeled namespaces and from Prometheus.
       - op: test
         path: /spec/ingress/1/ports/0/port
         value: 8500

@@ -1,4 +1,4 @@
-# Other pods give way to a store that they depend on.
+# Lets kvnode preempt the workloads that depend on it.
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:

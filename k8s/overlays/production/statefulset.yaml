@@ -17,7 +17,7 @@ spec:
                   app.kubernetes.io/component: server
       containers:
         - name: kvnode
-          # Requests and limits of memory alike: the pod is not the first to go when the host is short of it.
+          # Equal memory request and limit, so that the pod is not evicted first under memory pressure.
           resources:
             requests:
               cpu: "1"

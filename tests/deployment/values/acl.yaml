@@ -1,4 +1,4 @@
-# Access rules, with pods that log in; tokens for every Job and for Prometheus.
+# ACLs with Kubernetes login, and tokens for every Job and for Prometheus.
 acl:
   enabled: true
   policies: [{Name: shop, Rules: 'key_prefix "shop/" { policy = "write" }'}]

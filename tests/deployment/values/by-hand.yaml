@@ -1,7 +1,7 @@
-# Nothing that talks to the API server.
+# No access to the API server.
 membership:
   automaticRemoval: false
   preUpgradeHook: true
 serviceAccount:
   create: false
-terminationGracePeriodSeconds: 40 # less than the agent's own patience needs
+terminationGracePeriodSeconds: 40 # too short for the full majority_wait_s

@@ -1,2 +1,2 @@
-# What one command gives.
+# The chart's defaults.
 {}

@@ -1,4 +1,4 @@
-# Every Job there is, with labels, limits and places of their own; a quota, a mesh and a class for pods that run once.
+# Every kind of Job, with the labels, limits and scheduling that a quota, a service mesh and a PriorityClass require.
 jobs:
   labels: {team: stores}
   annotations: {argocd.argoproj.io/sync-wave: "1"}

@@ -1,4 +1,4 @@
-# The same on a cluster without these APIs: nothing is made, and NOTES says so.
+# Optional objects, rendered without the --api-versions flags for their APIs.
 metrics:
   serviceMonitor: {enabled: true}
   prometheusRule: {enabled: true}

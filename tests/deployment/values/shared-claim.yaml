@@ -1,4 +1,4 @@
-# One ReadWriteMany claim that is there already.
+# An existing ReadWriteMany claim.
 persistence:
   mode: shared
   shared: {existingClaim: nfs, subPathExpr: "kv/$(POD_NAME)"}

@@ -1,4 +1,4 @@
-# For trying things out: one pod, no budget, no policy.
+# A trial setup: one pod, no disruption budget and no network policy.
 replicas: 1
 podDisruptionBudget: {enabled: false}
 networkPolicy: {enabled: false}

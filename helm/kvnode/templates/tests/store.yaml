@@ -19,7 +19,7 @@ spec:
         {{- end }}
         - name: PODS
           value: {{ range until (int .Values.replicas) }}{{ if . }} {{ end }}{{ include "kvnode.scheme" $ }}://{{ $fullname }}-{{ . }}.{{ include "kvnode.headless" $ }}.{{ $.Release.Namespace }}.svc:{{ $.Values.ports.http }}{{ end }}
-        # A name and a value that no other run has, without a random word in the template.
+        # The pod's UID makes the key and value unique to this run without a random value in the template.
         - name: VALUE
           valueFrom:
             fieldRef:
