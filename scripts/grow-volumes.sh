@@ -54,6 +54,6 @@ Now recreate the StatefulSet with the new size:
 
     helm upgrade RELEASE helm/kvnode --namespace $namespace --reset-then-reuse-values --set $values
 
-If `kubectl describe pvc` shows FileSystemResizePending, the volumes cannot be expanded while in use.
+If "kubectl describe pvc" shows FileSystemResizePending, the volumes cannot be expanded while in use.
 In that case, restart the pods: kubectl --namespace $namespace rollout restart statefulset $name
 END

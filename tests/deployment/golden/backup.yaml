@@ -82,19 +82,19 @@ spec:
           - command:
             - sh
             - -euc
-            - "# Save a snapshot, check it, then forget old ones. Whatever fails leaves the older ones alone.\nif [ -n \"${S3_CA_CERT:-}\"
-              ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\nif
-              [ -n \"${S3_URL:-}\" ]; then\n    exec kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify}
-              --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases may share the claim: only
-              names with the time right after this one's are its own.\nfile=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).snap\nkvnode
-              snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\nkvnode snapshot inspect
-              \"$file.part\"\nmv \"$file.part\" \"$file\"\nrm -f \"/backup/$NAME\"-????????T??????Z.snap.part\n# The new one
-              stays even if a wrong clock has given others a later name.\nothers() { ls -1 \"/backup/$NAME\"-????????T??????Z.snap
-              | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\" | while read
-              -r old; do rm -f \"$old\"; done\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    limit=/backup/$NAME-$(date
-              -u -d \"@$(($(date +%s) - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ).snap\n    others | while read -r old; do [
-              \"$(printf '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\" ] || rm -f \"$old\"; done\nfi\nls
-              -l \"/backup/$NAME\"-????????T??????Z.snap\n"
+            - "# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.\nif
+              [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\"
+              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    exec kvnode snapshot save ${TIMEOUT:+--timeout
+              \"$TIMEOUT\"} ${VERIFY:+--verify} --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other
+              releases may share the claim, so the patterns below match only $NAME followed directly by a timestamp.\nfile=/backup/$NAME-$(date
+              -u +%Y%m%dT%H%M%SZ).snap\nkvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\nkvnode
+              snapshot inspect \"$file.part\"\nmv \"$file.part\" \"$file\"\nrm -f \"/backup/$NAME\"-????????T??????Z.snap.part\n#
+              Never delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers() { ls
+              -1 \"/backup/$NAME\"-????????T??????Z.snap | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n
+              \   others | tail -n \"+$KEEP\" | while read -r old; do rm -f \"$old\"; done\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt
+              0 ]; then\n    limit=/backup/$NAME-$(date -u -d \"@$(($(date +%s) - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ).snap\n
+              \   others | while read -r old; do [ \"$(printf '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\"
+              ] || rm -f \"$old\"; done\nfi\nls -l \"/backup/$NAME\"-????????T??????Z.snap\n"
             env:
             - name: CONSUL_HTTP_ADDR
               value: http://kvnode:8500
@@ -240,19 +240,19 @@ spec:
       - command:
         - sh
         - -euc
-        - "# Put a snapshot into a new cluster, once: Argo CD runs this at every sync. Where there are keys already it is
-          refused, unless\n# they were restored by this. SNAPSHOT may be a folder: its newest one.\nif [ -n \"${S3_CA_CERT:-}\"
-          ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\ntries=0\nattempts=0\nuntil
-          [ \"$attempts\" -ge 5 ]; do\n    if keys=$(kvnode kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n
-          \           if [ \"$(kvnode kv list --count kvnode/restored)\" = 0 ]; then\n                echo \"refused: the
-          cluster holds keys already; restore by hand: kvnode snapshot restore\" >&2\n                exit 1\n            fi\n
-          \           echo \"restored already, from $(kvnode kv get kvnode/restored)\"\n            exit 0\n        fi\n        if
-          [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(ls -1 \"$SNAPSHOT\"/*.snap | sort | tail -n 1)\n        fi\n
-          \       kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$SNAPSHOT\"\n        # With the data comes
-          the key kvnode/restored: if the answer is lost, the next look tells what became of it.\n        kvnode snapshot
-          restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\" && exit 0\n        attempts=$((attempts + 1))\n
-          \   fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster does not answer\" >&2; exit
-          1; }\n    sleep 2\ndone\nexit 1\n"
+        - "# Restore a snapshot into a new cluster. This must be idempotent, because Argo CD runs it on every sync. It fails
+          if the\n# cluster has keys, unless this script restored them. If SNAPSHOT is a directory, its newest snapshot is
+          used.\nif [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n'
+          \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n    if keys=$(kvnode
+          kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list --count kvnode/restored)\"
+          = 0 ]; then\n                echo \"the cluster already has keys; to replace them, run: kvnode snapshot restore\"
+          >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode kv get kvnode/restored)\"\n
+          \           exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(ls -1 \"$SNAPSHOT\"/*.snap
+          | sort | tail -n 1)\n        fi\n        kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$SNAPSHOT\"\n
+          \       # --once writes the key kvnode/restored with the data, so the next attempt can detect success if the response
+          is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\" &&
+          exit 0\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo
+          \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500
@@ -434,15 +434,15 @@ spec:
   - command:
     - sh
     - -euc
-    - "# Write, read from every pod, hand leadership over, read again. PODS and VALUE come from the pod.\nkey=helm-test/$VALUE\nleader()
+    - "# Write a key, read it from every pod, transfer leadership and read it again. The pod spec sets PODS and VALUE.\nkey=helm-test/$VALUE\nleader()
       { kvnode members --output json | python3 -c 'import json, sys; print(*[m[\"name\"] for m in json.load(sys.stdin) if
       m[\"leader\"]])'; }\nread_everywhere() {\n    for pod in $PODS; do\n        found=$(kvnode kv get --http-addr \"$pod\"
-      \"$key\")\n        [ \"$found\" = \"$VALUE\" ] || { echo \"$pod answered '$found'\" >&2; exit 1; }\n    done\n    echo
-      \"every pod has it\"\n}\n\nkvnode kv put \"$key\" \"$VALUE\"\nread_everywhere\nbefore=$(leader)\ncase $PODS in\n*\"
-      \"*)\n    kvnode operator raft transfer-leader\n    tries=0\n    while after=$(leader) && { [ -z \"$after\" ] || [ \"$after\"
-      = \"$before\" ]; }; do\n        tries=$((tries + 1))\n        [ \"$tries\" -lt 30 ] || { echo \"$before still leads\"
-      >&2; exit 1; }\n        sleep 1\n    done\n    echo \"$before handed over to $after\"\n    read_everywhere\n    ;;\nesac\nkvnode
-      kv delete \"$key\"\necho \"kvnode works\"\n"
+      \"$key\")\n        [ \"$found\" = \"$VALUE\" ] || { echo \"$pod returned '$found'\" >&2; exit 1; }\n    done\n    echo
+      \"every pod returned the value\"\n}\n\nkvnode kv put \"$key\" \"$VALUE\"\nread_everywhere\nbefore=$(leader)\ncase $PODS
+      in\n*\" \"*)\n    kvnode operator raft transfer-leader\n    tries=0\n    while after=$(leader) && { [ -z \"$after\"
+      ] || [ \"$after\" = \"$before\" ]; }; do\n        tries=$((tries + 1))\n        [ \"$tries\" -lt 30 ] || { echo \"$before
+      is still the leader\" >&2; exit 1; }\n        sleep 1\n    done\n    echo \"$before transferred leadership to $after\"\n
+      \   read_everywhere\n    ;;\nesac\nkvnode kv delete \"$key\"\necho \"kvnode works\"\n"
     env:
     - name: CONSUL_HTTP_ADDR
       value: http://kvnode:8500

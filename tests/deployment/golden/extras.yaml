@@ -158,15 +158,15 @@ spec:
   - command:
     - sh
     - -euc
-    - "# Write, read from every pod, hand leadership over, read again. PODS and VALUE come from the pod.\nkey=helm-test/$VALUE\nleader()
+    - "# Write a key, read it from every pod, transfer leadership and read it again. The pod spec sets PODS and VALUE.\nkey=helm-test/$VALUE\nleader()
       { kvnode members --output json | python3 -c 'import json, sys; print(*[m[\"name\"] for m in json.load(sys.stdin) if
       m[\"leader\"]])'; }\nread_everywhere() {\n    for pod in $PODS; do\n        found=$(kvnode kv get --http-addr \"$pod\"
-      \"$key\")\n        [ \"$found\" = \"$VALUE\" ] || { echo \"$pod answered '$found'\" >&2; exit 1; }\n    done\n    echo
-      \"every pod has it\"\n}\n\nkvnode kv put \"$key\" \"$VALUE\"\nread_everywhere\nbefore=$(leader)\ncase $PODS in\n*\"
-      \"*)\n    kvnode operator raft transfer-leader\n    tries=0\n    while after=$(leader) && { [ -z \"$after\" ] || [ \"$after\"
-      = \"$before\" ]; }; do\n        tries=$((tries + 1))\n        [ \"$tries\" -lt 30 ] || { echo \"$before still leads\"
-      >&2; exit 1; }\n        sleep 1\n    done\n    echo \"$before handed over to $after\"\n    read_everywhere\n    ;;\nesac\nkvnode
-      kv delete \"$key\"\necho \"kvnode works\"\n"
+      \"$key\")\n        [ \"$found\" = \"$VALUE\" ] || { echo \"$pod returned '$found'\" >&2; exit 1; }\n    done\n    echo
+      \"every pod returned the value\"\n}\n\nkvnode kv put \"$key\" \"$VALUE\"\nread_everywhere\nbefore=$(leader)\ncase $PODS
+      in\n*\" \"*)\n    kvnode operator raft transfer-leader\n    tries=0\n    while after=$(leader) && { [ -z \"$after\"
+      ] || [ \"$after\" = \"$before\" ]; }; do\n        tries=$((tries + 1))\n        [ \"$tries\" -lt 30 ] || { echo \"$before
+      is still the leader\" >&2; exit 1; }\n        sleep 1\n    done\n    echo \"$before transferred leadership to $after\"\n
+      \   read_everywhere\n    ;;\nesac\nkvnode kv delete \"$key\"\necho \"kvnode works\"\n"
     env:
     - name: CONSUL_HTTP_ADDR
       value: http://kvnode:8500

@@ -31,19 +31,19 @@ data:
     namespace)\",\n    \"refresh\": 2\n   },\n   {\n    \"name\": \"pod\",\n    \"type\": \"query\",\n    \"datasource\":
     {\n     \"type\": \"prometheus\",\n     \"uid\": \"${datasource}\"\n    },\n    \"query\": \"label_values(kvnode_info{namespace=\\\"$namespace\\\"},
     pod)\",\n    \"refresh\": 2,\n    \"includeAll\": true,\n    \"multi\": true,\n    \"allValue\": \".*\"\n   }\n  ]\n },\n
-    \"panels\": [\n  {\n   \"id\": 1,\n   \"title\": \"Leaders\",\n   \"description\": \"One, except during an election.\",\n
+    \"panels\": [\n  {\n   \"id\": 1,\n   \"title\": \"Leaders\",\n   \"description\": \"Number of leaders. It should be 1,
+    except during an election.\",\n   \"type\": \"stat\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\":
+    {\n    \"defaults\": {\n     \"unit\": \"short\"\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"reduceOptions\":
+    {\n     \"calcs\": [\n      \"lastNotNull\"\n     ]\n    },\n    \"colorMode\": \"value\"\n   },\n   \"targets\": [\n
+    \   {\n     \"refId\": \"A\",\n     \"expr\": \"sum(kvnode_raft_is_leader{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n
+    \    \"legendFormat\": \"\"\n    }\n   ]\n  },\n  {\n   \"id\": 2,\n   \"title\": \"Voters\",\n   \"description\": \"\",\n
     \  \"type\": \"stat\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\":
-    {\n    \"x\": 0,\n    \"y\": 0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\":
+    {\n    \"x\": 4,\n    \"y\": 0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\":
     \"short\"\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"reduceOptions\": {\n     \"calcs\": [\n      \"lastNotNull\"\n
     \    ]\n    },\n    \"colorMode\": \"value\"\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
-    \"sum(kvnode_raft_is_leader{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n     \"legendFormat\": \"\"\n    }\n
-    \  ]\n  },\n  {\n   \"id\": 2,\n   \"title\": \"Voters\",\n   \"description\": \"\",\n   \"type\": \"stat\",\n   \"datasource\":
-    {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 4,\n    \"y\":
-    0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\"\n    },\n
-    \   \"overrides\": []\n   },\n   \"options\": {\n    \"reduceOptions\": {\n     \"calcs\": [\n      \"lastNotNull\"\n
-    \    ]\n    },\n    \"colorMode\": \"value\"\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
     \"max(kvnode_raft_voters{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n     \"legendFormat\": \"\"\n    }\n   ]\n
-    \ },\n  {\n   \"id\": 3,\n   \"title\": \"Members out of reach\",\n   \"description\": \"\",\n   \"type\": \"stat\",\n
+    \ },\n  {\n   \"id\": 3,\n   \"title\": \"Unreachable members\",\n   \"description\": \"\",\n   \"type\": \"stat\",\n
     \  \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\":
     8,\n    \"y\": 0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\"\n
     \   },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"reduceOptions\": {\n     \"calcs\": [\n      \"lastNotNull\"\n
@@ -88,71 +88,71 @@ data:
     \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"histogram_quantile(0.5, sum by (le) (rate(kvnode_http_request_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
     \    \"legendFormat\": \"p50\"\n    },\n    {\n     \"refId\": \"B\",\n     \"expr\": \"histogram_quantile(0.99, sum by
     (le) (rate(kvnode_http_request_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
-    \    \"legendFormat\": \"p99\"\n    }\n   ]\n  },\n  {\n   \"id\": 10,\n   \"title\": \"Who leads\",\n   \"description\":
+    \    \"legendFormat\": \"p99\"\n    }\n   ]\n  },\n  {\n   \"id\": 10,\n   \"title\": \"Leader\",\n   \"description\":
     \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
     \  },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
     {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
     {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
     \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_is_leader{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 11,\n   \"title\": \"Term\",\n   \"description\":
-    \"Rises with every election.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
-    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
-    {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
-    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
-    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_term{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 12,\n   \"title\": \"No leader known
-    for\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
-    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n
-    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\":
+    \"The Raft term increases with every election.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n
+    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
-    \"kvnode_raft_leader_lost_seconds{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}}
-    {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 13,\n   \"title\": \"Commits\",\n   \"description\": \"\",\n   \"type\":
+    \"kvnode_raft_term{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}\"\n
+    \   }\n   ]\n  },\n  {\n   \"id\": 12,\n   \"title\": \"Time without a leader\",\n   \"description\": \"\",\n   \"type\":
     \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\":
-    {\n    \"x\": 0,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\":
-    \"ops\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\":
+    {\n    \"x\": 16,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\":
+    \"s\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\":
     \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\":
-    [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"rate(kvnode_raft_commit_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 14,\n   \"title\": \"Entries behind
-    the leader\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_leader_lost_seconds{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 13,\n   \"title\": \"Commits\",\n
+    \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    {\n    \"defaults\": {\n     \"unit\": \"ops\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
+    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
+    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"rate(kvnode_raft_commit_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 14,\n   \"title\": \"Follower lag
+    (entries)\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
     \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n
     \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
     \"kvnode_raft_follower_lag{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{member}}\"\n
-    \   }\n   ]\n  },\n  {\n   \"id\": 15,\n   \"title\": \"Committed and not yet applied\",\n   \"description\": \"\",\n
+    \   }\n   ]\n  },\n  {\n   \"id\": 15,\n   \"title\": \"Entries committed but not applied\",\n   \"description\": \"\",\n
     \  \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n
     \  \"gridPos\": {\n    \"x\": 16,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
     {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
     {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
     \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_commit_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}
     - kvnode_raft_applied_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}\"\n
-    \   }\n   ]\n  },\n  {\n   \"id\": 16,\n   \"title\": \"Entries for each sync of the log\",\n   \"description\": \"Group
-    commit: above 1 when many write at a time.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \   }\n   ]\n  },\n  {\n   \"id\": 16,\n   \"title\": \"Entries per log sync\",\n   \"description\": \"Group commit raises
+    this above 1 when writes are concurrent.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
     \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n
     \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
     \"rate(kvnode_raft_commit_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]) / rate(kvnode_log_syncs_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 17,\n   \"title\": \"Free on the volume\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 17,\n   \"title\": \"Free disk space\",\n
     \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
     \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
     {\n    \"defaults\": {\n     \"unit\": \"bytes\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
     {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
     \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_volume_free_bytes{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 18,\n   \"title\": \"Round trip between
-    nodes\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 18,\n   \"title\": \"Peer round-trip
+    time\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
     \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n
     \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
     \"kvnode_peer_rtt_seconds{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}:
-    {{peer}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 19,\n   \"title\": \"Bytes to peers\",\n   \"description\": \"\",\n   \"type\":
-    \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\":
-    {\n    \"x\": 0,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\":
-    \"Bps\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\":
-    \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\":
-    [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"sum by (pod, instance) (rate(kvnode_peer_bytes_out_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
+    {{peer}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 19,\n   \"title\": \"Bytes sent to peers\",\n   \"description\": \"\",\n
+    \  \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n
+    \  \"gridPos\": {\n    \"x\": 0,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
+    {\n     \"unit\": \"Bps\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
+    {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
+    \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"sum by (pod, instance) (rate(kvnode_peer_bytes_out_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 20,\n   \"title\": \"Memory\",\n   \"description\":
     \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
     \  },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
@@ -171,13 +171,13 @@ data:
     {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
     {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
     \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_http_connections{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 23,\n   \"title\": \"Refused\",\n
-    \  \"description\": \"A bound on connections or requests was reached.\",\n   \"type\": \"timeseries\",\n   \"datasource\":
-    {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\":
-    39,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\":
-    0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\":
-    \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\":
-    \"A\",\n     \"expr\": \"rate(kvnode_http_rejected_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 23,\n   \"title\": \"Rejected requests\",\n
+    \  \"description\": \"The node reached its limit on connections or concurrent requests.\",\n   \"type\": \"timeseries\",\n
+    \  \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\":
+    8,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n
+    \    \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n
+    \    \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n
+    \   {\n     \"refId\": \"A\",\n     \"expr\": \"rate(kvnode_http_rejected_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 24,\n   \"title\": \"Snapshots sent\",\n
     \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
     \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
@@ -318,15 +318,15 @@ spec:
   - command:
     - sh
     - -euc
-    - "# Write, read from every pod, hand leadership over, read again. PODS and VALUE come from the pod.\nkey=helm-test/$VALUE\nleader()
+    - "# Write a key, read it from every pod, transfer leadership and read it again. The pod spec sets PODS and VALUE.\nkey=helm-test/$VALUE\nleader()
       { kvnode members --output json | python3 -c 'import json, sys; print(*[m[\"name\"] for m in json.load(sys.stdin) if
       m[\"leader\"]])'; }\nread_everywhere() {\n    for pod in $PODS; do\n        found=$(kvnode kv get --http-addr \"$pod\"
-      \"$key\")\n        [ \"$found\" = \"$VALUE\" ] || { echo \"$pod answered '$found'\" >&2; exit 1; }\n    done\n    echo
-      \"every pod has it\"\n}\n\nkvnode kv put \"$key\" \"$VALUE\"\nread_everywhere\nbefore=$(leader)\ncase $PODS in\n*\"
-      \"*)\n    kvnode operator raft transfer-leader\n    tries=0\n    while after=$(leader) && { [ -z \"$after\" ] || [ \"$after\"
-      = \"$before\" ]; }; do\n        tries=$((tries + 1))\n        [ \"$tries\" -lt 30 ] || { echo \"$before still leads\"
-      >&2; exit 1; }\n        sleep 1\n    done\n    echo \"$before handed over to $after\"\n    read_everywhere\n    ;;\nesac\nkvnode
-      kv delete \"$key\"\necho \"kvnode works\"\n"
+      \"$key\")\n        [ \"$found\" = \"$VALUE\" ] || { echo \"$pod returned '$found'\" >&2; exit 1; }\n    done\n    echo
+      \"every pod returned the value\"\n}\n\nkvnode kv put \"$key\" \"$VALUE\"\nread_everywhere\nbefore=$(leader)\ncase $PODS
+      in\n*\" \"*)\n    kvnode operator raft transfer-leader\n    tries=0\n    while after=$(leader) && { [ -z \"$after\"
+      ] || [ \"$after\" = \"$before\" ]; }; do\n        tries=$((tries + 1))\n        [ \"$tries\" -lt 30 ] || { echo \"$before
+      is still the leader\" >&2; exit 1; }\n        sleep 1\n    done\n    echo \"$before transferred leadership to $after\"\n
+      \   read_everywhere\n    ;;\nesac\nkvnode kv delete \"$key\"\necho \"kvnode works\"\n"
     env:
     - name: CONSUL_HTTP_ADDR
       value: http://kvnode:8500
@@ -400,8 +400,8 @@ spec:
     rules:
     - alert: KvnodeNoLeader
       annotations:
-        description: 'No node leads: nothing can be written, and only stale reads are answered. Is a majority of the pods
-          running, and can they reach each other on port 8300? `GET /health/ready` of each pod says what it lacks.'
+        description: Writes fail and only stale reads succeed. Check that a majority of the pods is running and that they
+          can reach each other on port 8300. `GET /health/ready` on each pod reports the failing check.
         summary: kvnode in {{ $labels.namespace }} has no leader
       expr: sum by (namespace) (kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"}) == 0 or absent(kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"})
         == 1
@@ -411,8 +411,9 @@ spec:
         team: platform
     - alert: KvnodeNodeWithoutLeader
       annotations:
-        description: The node has not heard of a leader for {{ $value | humanizeDuration }}; the others may have one.
-        summary: '{{ $labels.pod }} knows no leader'
+        description: The node has had no contact with a leader for {{ $value | humanizeDuration }}. The other nodes may still
+          have one.
+        summary: '{{ $labels.pod }} has no known leader'
       expr: kvnode_raft_leader_lost_seconds{namespace="default",pod=~"kvnode-[0-9]+"} > 30
       for: 1m
       labels:
@@ -420,9 +421,9 @@ spec:
         team: platform
     - alert: KvnodeMemberUnreachable
       annotations:
-        description: 'A pod is down, or it was scaled away without its member being removed: then `kvnode operator raft list-peers`
-          shows it, and `kvnode operator raft remove-peer --name NAME` removes it.'
-        summary: '{{ $value }} members are out of reach of the leader {{ $labels.pod }}'
+        description: A pod is down, or was scaled down without being removed from the cluster. In the second case, find it
+          with `kvnode operator raft list-peers` and remove it with `kvnode operator raft remove-peer --name NAME`.
+        summary: the leader {{ $labels.pod }} cannot reach {{ $value }} members
       expr: (kvnode_raft_members{namespace="default",pod=~"kvnode-[0-9]+"} - 1 - kvnode_raft_peers_connected{namespace="default",pod=~"kvnode-[0-9]+"})
         * kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"} > 0
       for: 10m
@@ -431,8 +432,8 @@ spec:
         team: platform
     - alert: KvnodeNoFailureTolerated
       annotations:
-        description: The leader reaches just enough members for a majority. Do not drain or restart anything but what is broken.
-        summary: kvnode in {{ $labels.namespace }} loses its quorum with the next pod
+        description: The leader reaches just enough members for a quorum. Do not drain or restart healthy pods.
+        summary: kvnode in {{ $labels.namespace }} will lose quorum if one more pod fails
       expr: (kvnode_raft_peers_connected{namespace="default",pod=~"kvnode-[0-9]+"} + 1 <= floor(kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
         / 2) + 1) and kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"} == 1 and kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
         > 2
@@ -442,10 +443,10 @@ spec:
         team: platform
     - alert: KvnodeMajorityOnOneHost
       annotations:
-        description: '{{ $value }} of its pods are on one host, and nothing can be written when that fails. Pods can end there
-          after drains, and nothing moves them back: once other hosts are available, delete one of these pods at a time, with
-          all others ready. Needs kube-state-metrics.'
-        summary: kvnode in {{ $labels.namespace }} loses its majority with one host
+        description: '{{ $value }} pods run on the same host, so writes stop if it fails. This can happen after drains, and
+          Kubernetes does not rebalance pods. Once other hosts are available and all pods are ready, delete these pods one
+          at a time. This alert requires kube-state-metrics.'
+        summary: kvnode in {{ $labels.namespace }} will lose quorum if one host fails
       expr: max by (namespace) (count by (namespace, node) (kube_pod_info{namespace="default",pod=~"kvnode-[0-9]+", node!=""}))
         >= ceil(count by (namespace) (kube_pod_info{namespace="default",pod=~"kvnode-[0-9]+"}) / 2) and count by (namespace)
         (kube_pod_info{namespace="default",pod=~"kvnode-[0-9]+"}) > 2
@@ -455,8 +456,8 @@ spec:
         team: platform
     - alert: KvnodeLeaderChanges
       annotations:
-        description: Look for throttled CPU, a slow disk, or a network that loses packets.
-        summary: kvnode in {{ $labels.namespace }} elects again and again
+        description: Check for CPU throttling, a slow disk or packet loss.
+        summary: kvnode in {{ $labels.namespace }} has frequent leader elections
       expr: max by (namespace) (changes(kvnode_raft_term{namespace="default",pod=~"kvnode-[0-9]+"}[15m])) > 4
       for: 5m
       labels:
@@ -464,7 +465,8 @@ spec:
         team: platform
     - alert: KvnodeFollowerBehind
       annotations:
-        description: A follower that falls out of the log needs a snapshot. Is its disk slower than the others'?
+        description: A follower that falls behind the retained log needs a snapshot. Check whether its disk is slower than
+          the others.
         summary: '{{ $labels.member }} is {{ $value }} entries behind'
       expr: kvnode_raft_follower_lag{namespace="default",pod=~"kvnode-[0-9]+"} > 10000
       for: 10m
@@ -473,10 +475,10 @@ spec:
         team: platform
     - alert: KvnodeFollowerStuck
       annotations:
-        description: 'It is connected, and has not come closer to the leader for {{ $value | humanizeDuration }}: it answers
-          no reads but stale ones, and counts in no majority. `protocol_violated`, `message_unsendable` or `snapshot_send_failed`
-          in its log or the leader''s says why.'
-        summary: '{{ $labels.member }} is behind and gets no nearer'
+        description: The follower is connected but has not reduced its lag for {{ $value | humanizeDuration }}. It serves
+          only stale reads and does not help to commit writes. Look for `protocol_violated`, `message_unsendable` or `snapshot_send_failed`
+          in its log and the leader's.
+        summary: '{{ $labels.member }} is not catching up with the leader'
       expr: kvnode_raft_follower_stuck_seconds{namespace="default",pod=~"kvnode-[0-9]+"} > 0
       for: 1m
       labels:
@@ -484,7 +486,7 @@ spec:
         team: platform
     - alert: KvnodeVolumeFull
       annotations:
-        description: Writes are refused before a volume is full. Delete keys or grow the volume.
+        description: The node rejects writes before its volume is completely full. Delete keys or expand the volume.
         summary: the volume of {{ $labels.pod }} is nearly full
       expr: kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"} < 134217728 or kvnode_log_spare_missing{namespace="default",pod=~"kvnode-[0-9]+"}
         == 1
@@ -494,7 +496,7 @@ spec:
         team: platform
     - alert: KvnodeVolumeFillsUp
       annotations:
-        description: By the trend of the last six hours.
+        description: This prediction is based on the last six hours.
         summary: the volume of {{ $labels.pod }} will be full in three days
       expr: predict_linear(kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"}[6h], 3 * 86400) < 0
       for: 1h
@@ -515,8 +517,8 @@ spec:
         team: platform
     - alert: KvnodeSlow
       annotations:
-        description: One request in a hundred takes longer than {{ $value | humanizeDuration }}.
-        summary: '{{ $labels.pod }} answers slowly'
+        description: The 99th percentile of request latency is {{ $value | humanizeDuration }}.
+        summary: '{{ $labels.pod }} has high request latency'
       expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_http_request_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
         > 1
       for: 10m
@@ -525,8 +527,8 @@ spec:
         team: platform
     - alert: KvnodeErrors
       annotations:
-        description: Mostly this means no leader, or overload.
-        summary: '{{ $labels.pod }} answers {{ $value | humanizePercentage }} of its requests with an error'
+        description: The usual causes are a missing leader and overload.
+        summary: '{{ $labels.pod }} fails {{ $value | humanizePercentage }} of its requests with a 5xx status'
       expr: sum by (namespace, pod) (rate(kvnode_http_requests_total{namespace="default",pod=~"kvnode-[0-9]+",status=~"5.."}[5m]))
         / sum by (namespace, pod) (rate(kvnode_http_requests_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m])) > 0.05
       for: 10m
@@ -535,8 +537,8 @@ spec:
         team: platform
     - alert: KvnodeOverloaded
       annotations:
-        description: A bound on connections or on requests under way was reached.
-        summary: '{{ $labels.pod }} refuses requests'
+        description: The node reached its limit on connections or concurrent requests.
+        summary: '{{ $labels.pod }} is rejecting requests'
       expr: rate(kvnode_http_rejected_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]) > 0
       for: 10m
       labels:
@@ -544,16 +546,16 @@ spec:
         team: platform
     - alert: KvnodeIdentityConflict
       annotations:
-        description: A copied volume, or a pod that was force-deleted while its node was cut off. Stop one of them.
-        summary: two processes use the identity of one node, as seen by {{ $labels.pod }}
+        description: A volume was copied, or a pod was force-deleted while its host was partitioned. Stop one of the two processes.
+        summary: '{{ $labels.pod }} detected two processes with the same node identity'
       expr: increase(kvnode_peers_identity_conflicts_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m]) > 0
       labels:
         severity: critical
         team: platform
     - alert: KvnodeCertificateExpires
       annotations:
-        description: Renewal should have come long ago. A new certificate is taken over without a restart.
-        summary: the certificate of {{ $labels.pod }}, or its CA, ends in {{ $value | humanizeDuration }}
+        description: Renewal is overdue. Nodes load a new certificate without a restart.
+        summary: the certificate of {{ $labels.pod }}, or its CA, expires in {{ $value | humanizeDuration }}
       expr: kvnode_tls_certificate_expiry_seconds{namespace="default",pod=~"kvnode-[0-9]+"} < 7 * 86400 or kvnode_tls_ca_expiry_seconds{namespace="default",pod=~"kvnode-[0-9]+"}
         < 7 * 86400
       for: 1h
@@ -562,8 +564,8 @@ spec:
         team: platform
     - alert: KvnodeCertificateRefused
       annotations:
-        description: The old one stays in force. The log (reload_refused) says what is wrong with the new one.
-        summary: '{{ $labels.pod }} could not use a new {{ $labels.what }}'
+        description: The node continues to use the old one. The log event reload_refused gives the reason.
+        summary: '{{ $labels.pod }} could not load a new {{ $labels.what }}'
       expr: increase(kvnode_tls_reload_failures_total{namespace="default",pod=~"kvnode-[0-9]+"}[1h]) > 0
       labels:
         severity: warning
@@ -581,9 +583,9 @@ spec:
         team: platform
     - alert: KvnodePeerRefused
       annotations:
-        description: A node with another secret or certificate, or a stranger. The log (peer_secret_refused, peer_tls_refused)
-          says who.
-        summary: '{{ $labels.pod }} refuses somebody on its peer port'
+        description: A node has the wrong secret or certificate, or an unknown client is connecting. The log events peer_secret_refused
+          and peer_tls_refused identify it.
+        summary: '{{ $labels.pod }} is rejecting connections on its peer port'
       expr: increase(kvnode_peers_secret_refused_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m]) > 0 or increase(kvnode_peers_tls_refused_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m])
         > 0
       for: 15m
