@@ -43,8 +43,8 @@ def render(
     the environment variables. The file is replaced atomically and keeps its mode. A missing key or
     variable is an error and leaves the file unchanged.
 
-    Examples: kvnode render app.conf.j2 · kvnode render --watch --run 'nginx -s reload' site.j2
-    /etc/nginx/site.conf
+    Examples: kvnode render app.conf.j2 ·
+    kvnode render --watch --run 'nginx -s reload' site.j2 /etc/nginx/site.conf
     """
     if not output and (watch or command):
         fail("--watch and --run require an output file", code=2)

@@ -41,8 +41,9 @@ def sync(
     the cluster is unreachable, or if a key is not a valid file name. --dry-run, --prune and --output
     apply only to --push.
 
-    Examples: kvnode sync app/ /etc/app · kvnode sync --once app/ /etc/app · kvnode sync --push --prune
-    ./config app/
+    Examples: kvnode sync app/ /etc/app ·
+    kvnode sync --once app/ /etc/app ·
+    kvnode sync --push --prune ./config app/
     """
     if push:
         if once:
