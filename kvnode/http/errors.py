@@ -195,7 +195,7 @@ def _describe_refused(refusal: Refused, command: Command) -> tuple[int, str]:
     key = quote(refusal.key.decode("utf-8", "replace"))
     match refusal.reason:
         case RefusalReason.NOT_A_NUMBER:
-            return 409, "not changed: the key's value is not a 64-bit decimal integer"
+            return 409, "not changed: the key's value is not a decimal number that fits in 64 bits"
         case RefusalReason.OVERFLOW:
             return 409, "not changed: the result would be outside the range -2^63 to 2^63-1"
         case RefusalReason.NO_SOURCE:

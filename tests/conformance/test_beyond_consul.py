@@ -326,7 +326,7 @@ async def test_add_to_a_non_numeric_value_is_409(kv: Kv, value: str) -> None:
     answer = await kv.put("n", "", "add=1")
     assert (answer.status, answer.text) == (
         409,
-        "not changed: the key's value is not a 64-bit decimal integer",
+        "not changed: the key's value is not a decimal number that fits in 64 bits",
     )
     assert (await kv.get("n", "raw")).text == value
 

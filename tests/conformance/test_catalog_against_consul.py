@@ -91,7 +91,7 @@ def wanted_difference(target: str, body: str, theirs: Answer, mine: Answer) -> b
 
     - A service ID is reused for another service. Consul advances only the new service's index, so a
       blocking query on the old one never learns that it lost an instance.
-    - An identical check is registered again. Consul 1.8.7 keeps the check but advances the index of all checks.
+    - An identical check is registered again. Consul 1.8.7 keeps the check but advances the checks index.
     - An empty list of tags is replaced by no tags, which Consul counts as a change.
     - A node's ID is registered with its name in another case. Consul then loses the node's registrations.
     """

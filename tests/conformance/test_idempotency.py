@@ -140,3 +140,14 @@ async def test_other_routes_ignore_the_idempotency_key(wire: Wire, key: str) -> 
     for _ in range(2):
         assert (await send(wire, key, "PUT", f"/v1/event/fire/{key}")).status == 200
     assert len((await wire("GET", f"/v1/event/list?name={key}")).json) == 2
+
+
+async def test_retry_of_a_write_with_a_large_result_is_already_applied(kv: Kv, key: str) -> None:
+    await kv.put("large", "x" * 20_000)
+    ops = [
+        {"KV": {"Verb": "set", "Key": kv.prefix + "a"}},
+        {"KV": {"Verb": "get", "Key": kv.prefix + "large"}},
+    ]
+    assert (await send(kv.wire, key, "PUT", "/v1/txn", json.dumps(ops))).status == 200
+    retry = await send(kv.wire, key, "PUT", "/v1/txn", json.dumps(ops))
+    assert (retry.status, retry.headers["x-kvnode-error"]) == (409, "already_applied")

@@ -36,6 +36,7 @@ async def test_follower_fails_and_names_the_leader_without_a_read() -> None:
     answer = await ask(replica)
     assert answer.status == 503
     assert b"kvnode-1 is the leader" in answer.body
+    assert b"X-Kvnode-Error: unhealthy\r\n" in answer.head
     assert replica.reads == []
 
 

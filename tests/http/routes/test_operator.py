@@ -170,6 +170,7 @@ async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
     answer = await node.wire("GET", "/v1/operator/autopilot/health")
     assert answer.status == 429
     assert answer.json["Healthy"] is False
+    assert answer.headers["x-kvnode-error"] == "unhealthy"
     assert answer.json["Servers"][1]["SerfStatus"] == "failed"
     state = await node.wire("GET", "/v1/operator/autopilot/state")
     assert state.status == 200
