@@ -134,9 +134,9 @@ class Node:
         self.failed_reads: list[object] = []
         self.snapshots: list[SnapshotMeta] = []
         self.up = True
-        self.said: Callable[[Node, Message], None] = lambda _node, _message: None
+        self.on_send: Callable[[Node, Message], None] = lambda _node, _message: None
         """Called for each message at the moment when it may be sent."""
-        self.handed: Callable[[Node, Ready], None] = lambda _node, _ready: None
+        self.on_ready: Callable[[Node, Ready], None] = lambda _node, _ready: None
         self.start(disk.base.index)
 
     def start(self, applied_index: int) -> None:
@@ -166,9 +166,9 @@ class Node:
             spins += 1
             assert spins < 10_000, "has_ready never becomes false"
             ready = self.raw.ready()
-            self.handed(self, ready)
+            self.on_ready(self, ready)
             for message in ready.messages:
-                self.said(self, message)
+                self.on_send(self, message)
             out += ready.messages
             if ready.snapshot is not None:
                 self.snapshots.append(ready.snapshot)
@@ -188,7 +188,7 @@ class Node:
         self.disk.write(ready)
         messages = self.raw.advance(ready)
         for message in messages:
-            self.said(self, message)
+            self.on_send(self, message)
         return messages
 
     def crash(self, keep: int = 0) -> None:

@@ -125,7 +125,7 @@ class Interpreter:
         kind = "heartbeats" if heartbeat else "messages"
         self.record(kind, f"{message.sender} ✗ {message.to} {type(message).__name__}")
 
-    def _handed(self, node: Node, ready: Ready) -> None:
+    def _on_ready(self, node: Node, ready: Ready) -> None:
         if ready.snapshot is not None:
             self.record("apply", f"{node.id} installs snapshot {ready.snapshot.last}")
         if ready.committed:
@@ -148,8 +148,8 @@ class Interpreter:
             self.record("disk", f"{node.id} saved {', '.join(parts)}")
 
     def _listen(self, node: Node) -> None:
-        node.handed = self._handed
-        node.said = lambda _node, message: self._sent(message)
+        node.on_ready = self._on_ready
+        node.on_send = lambda _node, message: self._sent(message)
         write = node.disk.write
 
         def written(ready: Ready) -> None:

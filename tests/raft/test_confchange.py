@@ -183,7 +183,7 @@ def test_a_removed_leader_does_not_count_itself_and_steps_down_when_it_is_commit
     assert leader.raw.role is Role.LEADER
     assert leader.raw.log.commit_index == 1, "the removed leader must not count itself"
     named = []
-    leader.said = lambda _node, m: named.append(m) if isinstance(m, TimeoutNow) else None  # type: ignore[func-returns-value]
+    leader.on_send = lambda _node, m: named.append(m) if isinstance(m, TimeoutNow) else None  # type: ignore[func-returns-value]
     cluster.deliver(requests[1])
     cluster.settle()
     assert leader.raw.role is Role.FOLLOWER

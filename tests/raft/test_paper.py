@@ -202,7 +202,7 @@ def test_5_3_figure_7_each_follower_converges_to_the_leaders_log(name: str) -> N
     leader = become_leader(cluster, 1, 3)
     cluster.heal()
     rejections = []
-    cluster[2].said = lambda _n, m: (
+    cluster[2].on_send = lambda _n, m: (
         rejections.append(m) if isinstance(m, AppendEntriesReply) and m.rejected else None  # type: ignore[func-returns-value]
     )
     cluster.run(4)

@@ -53,7 +53,7 @@ class Properties:
 
     # -- messages and Ready batches -------------------------------------------------------------
 
-    def said(self, node: Node, message: Message) -> None:
+    def on_send(self, node: Node, message: Message) -> None:
         granted_pre_vote = isinstance(message, PreVoteReply) and message.granted
         if not isinstance(message, PreVote) and not granted_pre_vote:
             assert message.term <= node.disk.hard_state.term, f"term sent before saved: {message}"
@@ -77,7 +77,7 @@ class Properties:
         assert node.disk.hard_state == (term, choice), "vote sent before saved (RC-2)"
         assert self.votes.setdefault((node.id, term), choice) == choice, "a second vote"
 
-    def handed(self, node: Node, ready: Ready) -> None:
+    def on_ready(self, node: Node, ready: Ready) -> None:
         log = node.raw.log
         for entry in ready.entries:
             before = log.term_at(Index(entry.index - 1))
@@ -198,11 +198,11 @@ class Fuzz:
 
     def _watch(self, node: Node) -> None:
         node.syncs = self.rng.random() < 0.4
-        node.said, node.handed = self.properties.said, self._handed
+        node.on_send, node.on_ready = self.properties.on_send, self._on_ready
 
-    def _handed(self, node: Node, ready: Ready) -> None:
+    def _on_ready(self, node: Node, ready: Ready) -> None:
         self.properties.check(self.cluster, node)
-        self.properties.handed(node, ready)
+        self.properties.on_ready(node, ready)
 
     def _after(self, node: Node) -> None:
         if not node.up:

@@ -163,7 +163,7 @@ def test_apply_batch_is_limited_but_never_empty() -> None:
     cluster = Cluster(1, apply_bytes_max=1)
     node = cluster.elect(1)
     batches: list[int] = []
-    node.handed = lambda _node, ready: batches.append(len(ready.committed))
+    node.on_ready = lambda _node, ready: batches.append(len(ready.committed))
     node.raw.propose([b"x"] * 5)
     node.handle()
     assert [size for size in batches if size] == [1] * 5
@@ -201,17 +201,17 @@ def test_the_same_inputs_give_the_same_outputs() -> None:
     """The core uses no clock, no randomness of its own and no unordered iteration."""
 
     def scenario() -> list[object]:
-        said: list[object] = []
-        cluster = Cluster(5, tracer=lambda *what: said.append(what))
+        trace: list[object] = []
+        cluster = Cluster(5, tracer=lambda *what: trace.append(what))
         for node in cluster.nodes.values():
-            node.said = lambda _node, message: said.append(message)
+            node.on_send = lambda _node, message: trace.append(message)
         cluster.elect(2)
         cluster.propose(2, "a", "b")
         cluster.isolate(2)
         cluster.run(40)
         cluster.heal()
         cluster.run(10)
-        return said
+        return trace
 
     assert scenario() == scenario()
 
@@ -220,7 +220,7 @@ def test_long_log_is_replicated_in_messages_of_limited_size() -> None:
     cluster = Cluster(2, append_bytes_max=1 << 20)
     leader = cluster.elect(1)
     sizes: list[int] = []
-    leader.said = lambda _node, m: (
+    leader.on_send = lambda _node, m: (
         sizes.append(len(m.entries)) if isinstance(m, AppendEntries) else None
     )  # type: ignore[func-returns-value]
     cluster.isolate(2)

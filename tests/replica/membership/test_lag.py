@@ -100,5 +100,5 @@ def test_process_pause_does_not_count_as_lag() -> None:
         assert not follower.replica.status().behind
     assert follower.replica.store.applied_index == Index(leader.replica.store.applied_index)
     assert not leader.events("member_stuck"), (
-        "whoever is not heard is unreachable, which is told elsewhere"
+        "a silent member is reported as unreachable, not as stuck"
     )
