@@ -12,16 +12,16 @@ The deep tests of each law stand beside the code, as listed; a test below makes 
     tests/chaos/test_kill.py::test_acknowledged_writes_survive_sigkill_of_all_nodes
     tests/raft/test_paper.py::test_5_3_a_commit_covers_all_preceding_entries_of_earlier_leaders
 - a duplicate, late or empty AppendEntries cuts off good entries (raftos)
-    tests/raft/test_log.py::test_only_a_real_conflict_cuts
+    tests/raft/test_log.py::test_log_is_truncated_only_at_a_conflict
     tests/raft/test_paper.py::test_5_5_requests_are_idempotent
     tests/raft/scripts/append_never_truncates.txt
 - two votes in one term, around a restart (raftos)
     tests/raft/test_paper.py::test_3_8_a_vote_survives_a_restart
-    tests/raft/test_election.py::test_one_vote_per_term_and_the_same_again
+    tests/raft/test_election.py::test_one_vote_per_term_is_granted_idempotently
     tests/disk/test_hard_state.py::test_term_never_decreases_and_vote_never_changes
     tests/replica/test_replica.py::test_vote_is_sent_only_after_it_is_durable
 - an old leader with a longer log breaks the new one, or stays apart (raftos)
-    tests/raft/test_paper.py::test_5_3_figure_7_each_follower_is_brought_into_line
+    tests/raft/test_paper.py::test_5_3_figure_7_each_follower_converges_to_the_leaders_log
     tests/raft/scripts/leader_rolled_back.txt
 - a write's future is resolved by another entry of its index, or never (raftos, PySyncObj)
     tests/replica/requests/test_pending.py::test_write_whose_index_is_reused_has_an_unknown_outcome
