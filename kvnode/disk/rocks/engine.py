@@ -10,7 +10,7 @@ snapshots.
 
 This module works around three defects of ``rocksdict`` 0.3.29. Iterators of its ``Snapshot`` see later
 writes, so ``RocksSnapshot`` scans with a plain iterator, which does not. ``set_iterate_lower_bound``
-sets the upper bound. ``Rdict.items`` treats an unreadable block as the end of the data. Measurements
+sets the upper bound. ``Rdict.items`` treats an unreadable block as the end of the data. Details
 are in ``kvnode/store/DESIGN.md``.
 
 RocksDB does not detect a truncated manifest. It opens the older set of tables that the manifest names
