@@ -150,7 +150,7 @@ def _permits_for_ever(batch: Batch, index: int, command: Permitted) -> Result | 
 
 def _finds_any_state(self: Shared, moment: Moment, question: Any) -> Any:
     """What was made of an older state is given out as the newest (RC-35)."""
-    return self._made.get((moment.viewer, question))
+    return self._responses.get((moment.viewer, question))
 
 
 def _forgets_the_rest(self: blocking.Blocking, consistency: Any, view: Any, error: Any) -> None:

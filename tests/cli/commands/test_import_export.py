@@ -98,7 +98,7 @@ def test_empty_value_must_be_explicit() -> None:
 
 
 def test_malformed_json_is_rejected() -> None:
-    with pytest.raises(ValueError, match="more than one"):
+    with pytest.raises(ValueError, match="unexpected data after the JSON document"):
         parse(b"[][]")
     with pytest.raises(ValueError, match="invalid UTF-8 at byte 9"):
         parse(b'[{"key":"\xe9","value":""}]')
