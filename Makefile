@@ -123,6 +123,7 @@ format: install-dev ## sort imports and format the code
 docs: install-dev ## regenerate the reference pages, the chart's README and schema, and the interface lists
 	$(BIN)/python -m kvnode.config.documentation > docs/reference/settings.md
 	$(BIN)/python -m kvnode.http.documentation > docs/reference/routes.md
+	$(BIN)/python -m kvnode.cli.documentation > docs/reference/cli.md
 	$(BIN)/python scripts/chart_docs.py
 	$(BIN)/python -m tests.upgrades.interface
 	$(BIN)/python scripts/metrics_docs.py

@@ -37,9 +37,7 @@ def is_fully_consumed(user: ast.AST) -> bool:
 
 
 def test_no_generator_expression_relies_on_laziness() -> None:
-    """mypyc turns a generator expression into a list, so it would read a whole range to get its first
-    rows.
-    """
+    """Compiled, a generator expression is a list, so it reads a whole range for its first rows."""
     lazy = [
         f"{file.relative_to(ROOT)}:{child.lineno}"
         for file in compiled_files()
