@@ -1,7 +1,7 @@
-"""``python -m tests.corruption.little_room agent ...``: a node that takes its volume for a small one.
+"""Run a node that treats its volume as small: ``python -m tests.corruption.little_room agent ...``.
 
-The segments of its log are 512 KiB long instead of 16 MiB, of which most would be zeros: copying and reading
-them hundreds of times takes long.
+Its log segments are 512 KiB instead of 16 MiB, which makes it fast to copy and read them hundreds of
+times.
 """
 
 from __future__ import annotations

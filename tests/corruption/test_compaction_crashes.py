@@ -1,9 +1,10 @@
-"""A crash at every step of a node's housekeeping: log, store, flush and compaction together (RC-10, RC-39).
+"""Crash tests at every step of appending, applying, flushing and compacting (RC-10, RC-39).
 
-``tests/disk/test_journal_crashes.py`` enumerates the log alone, ``tests/replica/state/test_recovery.py`` the
-installation of a snapshot. This is what lies between: the store is written unsynced, flushed by one
-thread while it is written on by another, and only then may the log forget. Law: whatever a power cut
-leaves, log and store meet without a gap, and together they hold every entry that was reported durable.
+``tests/disk/test_journal_crashes.py`` covers the log alone, and
+``tests/replica/state/test_recovery.py`` covers snapshot installation. These tests cover how the log and
+the store interact. The store is written without syncing and flushed concurrently, and only then may the
+log be compacted. After any power loss, there must be no gap between store and log, and together they
+must hold every entry that was reported durable.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ ROUNDS = 4
 
 
 class FlushingEngine(MemoryEngine):
-    """A memory engine whose flush is a place for a crash, before and after."""
+    """A memory engine with crash points before and after each flush."""
 
     __slots__ = ("crash_disk",)
     crash_disk: CrashDisk
@@ -42,7 +43,7 @@ class FlushingEngine(MemoryEngine):
 
 
 class Engines(MemoryEngineFactory):
-    """Makes such engines."""
+    """A factory for ``FlushingEngine``."""
 
     __slots__ = ("_crash_disk",)
 
@@ -67,7 +68,7 @@ def apply(store: Store, entries: list[Entry]) -> None:
 
 
 class Machine:
-    """One node's disk, and how far its log was reported durable."""
+    """A node's disk and the last index that was reported durable."""
 
     def __init__(self, seed: int) -> None:
         self.disk = CrashDisk(seed)
@@ -84,7 +85,7 @@ class Machine:
         return core, recover(recovered, None, self.engines, snapshots)  # type: ignore[arg-type]
 
     def live(self) -> None:
-        """Rounds of: append, apply, decide to compact, append and apply more, flush, compact."""
+        """Run rounds of appending, applying, flushing and compacting, with writes before each flush."""
         core, recovery = self.start()
         store = recovery.store
         base = recovery.base.last.index
@@ -93,9 +94,9 @@ class Machine:
         for _ in range(ROUNDS):
             last = self.append(core, store, last, 6)
             target = Index(min(store.applied_index, base + max(1, (last - base) // 2)))
-            last = self.append(core, store, last, 2)  # the loop does not wait for the worker
+            last = self.append(core, store, last, 2)  # The event loop does not wait for the worker.
             store.engine.flush()
-            core.rest()  # nobody may have written for a while
+            core.rest()  # The journal may have been idle.
             last = self.append(core, store, last, 1)
             core.run([Compact(LogBase(entry(target).id, MEMBERSHIP))])
             base = target
@@ -106,7 +107,7 @@ class Machine:
             hard_state = HardState(TERM, None) if index == 1 else None
             core.run([Save(hard_state, [entry(index)])])
             self.durable = index
-            # Applied only now: the store never leads the log.
+            # Apply after syncing, so that the store is never ahead of the log.
             apply(store, [entry(index)])
         return last + count
 
@@ -116,11 +117,11 @@ class Machine:
 
 
 def check(machine: Machine) -> None:
-    """Log and store meet, and hold everything durable between them."""
+    """Assert that the store and the log have no gap and together hold every durable entry."""
     core, recovery = machine.start()
     store, base = recovery.store, recovery.base.last.index
     last = recovery.entries[-1].index if recovery.entries else base
-    assert base <= store.applied_index <= last, "a gap, or a store that leads the log"
+    assert base <= store.applied_index <= last, "the store is outside the log's range"
     assert last >= machine.durable, "a durable entry is gone"
     apply(store, [e for e in recovery.entries if e.index > store.applied_index])
     model = Store(MemoryEngine())
@@ -138,10 +139,10 @@ def operations() -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kept", ["nothing", "half", "all"])
-def test_a_power_cut_at_any_step_leaves_a_log_and_a_store_that_meet(kept: str) -> None:
-    """The store loses any suffix of what it had not flushed; the log fills it up again."""
+def test_power_loss_at_any_step_leaves_no_gap_between_store_and_log(kept: str) -> None:
+    """The store may lose any unflushed suffix, which is then replayed from the log."""
     total = operations()
-    assert total > 60, "the story has that many steps"
+    assert total > 60, "too few crash points"
     for at in range(1, total + 1):
         machine = Machine(at)
         machine.disk.crash_at = at
@@ -152,8 +153,8 @@ def test_a_power_cut_at_any_step_leaves_a_log_and_a_store_that_meet(kept: str) -
         check(machine)
 
 
-def test_it_may_stop_again_and_again() -> None:
-    """Each life does some of it and is cut off, also while it starts; what was durable once stays."""
+def test_repeated_crashes_lose_no_durable_entry() -> None:
+    """Each run is interrupted, sometimes during startup."""
     for at in range(1, 40, 3):
         machine = Machine(1000 + at)
         for life in range(6):
@@ -166,8 +167,8 @@ def test_it_may_stop_again_and_again() -> None:
             machine.power_cut(0)
 
 
-def test_the_law_can_be_broken() -> None:
-    """Compacting what was not flushed is what the whole order is for: here it is noticed."""
+def test_compacting_unflushed_entries_is_detected() -> None:
+    """Negative control: compacting before the flush loses data, and recovery reports it."""
     machine = Machine(5)
     core, recovery = machine.start()
     last = machine.append(core, recovery.store, 0, 8)

@@ -1,4 +1,4 @@
-"""Real nodes whose disks lied: refused by default, healed from the peers on request (decision 0008)."""
+"""Real nodes with corrupt data stop by default, or heal from peers on request (decision 0008)."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ def flip(path: Path, at: int, bit: int = 3) -> None:
 
 
 def damage_log(node: Node) -> None:
-    """One bit in the middle of what the newest segment holds."""
+    """Flip one bit in the middle of the newest segment's data."""
     segment = max((node.data / "raft").glob("*.seg"))
     used = len(segment.read_bytes().rstrip(b"\0"))
     flip(segment, 512 + (used - 512) // 2)
 
 
 def lose_log_end(node: Node) -> None:
-    """The disk gives zeros for the newer half of what the newest segment holds."""
+    """Zero the second half of the newest segment's data."""
     segment = max((node.data / "raft").glob("*.seg"))
     data = segment.read_bytes()
     used = len(data.rstrip(b"\0"))
@@ -67,7 +67,7 @@ def damage_manifest(node: Node) -> None:
 
 
 def damage_record_type(node: Node) -> None:
-    """The bit with which RocksDB alone would read the manifest for ever."""
+    """Flip the manifest bit that would make RocksDB loop forever."""
     [manifest] = (node.data / "state" / "1").glob("MANIFEST-*")
     size = int.from_bytes(manifest.read_bytes()[4:6], "little")
     flip(manifest, 7 + size + 6, 2)
@@ -78,7 +78,7 @@ def damage_base(node: Node) -> None:
 
 
 def damage_tables(node: Node) -> None:
-    """Every table, in a block of data: nothing that opening would look at."""
+    """Corrupt a data block in every table. Opening the engine does not read these blocks."""
     tables = list((node.data / "state" / "1").glob("*.sst"))
     assert tables
     for table in tables:
@@ -92,8 +92,8 @@ async def written(made: Cluster, seconds: float = 1.5, prefix: str = "w") -> Wri
     return writers
 
 
-async def whole_again(made: Cluster, node: Node, old_id: str) -> None:
-    """``node`` votes as a new incarnation, the old one is gone."""
+async def wait_until_replaced(made: Cluster, node: Node, old_id: str) -> None:
+    """Wait until ``node`` is a voter with a new ID and its old ID has been removed."""
 
     async def replaced() -> bool:
         try:
@@ -108,7 +108,7 @@ async def whole_again(made: Cluster, node: Node, old_id: str) -> None:
 
 
 async def settled(made: Cluster) -> None:
-    """The voters are the three nodes as they are now: whoever else is damaged next, a quorum is left."""
+    """Wait until the three current nodes are the voters, so that one more can be corrupted safely."""
 
     async def current() -> bool:
         members = await made.members(await made.leader())
@@ -118,8 +118,8 @@ async def settled(made: Cluster) -> None:
     await made.until(current, "the members are the nodes that run")
 
 
-async def test_a_damaged_node_refuses_to_start_and_says_what_to_do(tmp_path: Path) -> None:
-    """The default: a fence. The others go on, and nothing in the directory is touched."""
+async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> None:
+    """By default, the node exits without changing its directory, and the others keep serving."""
     async with cluster(tmp_path, flags=SMALL) as made:
         leader = await made.leader()
         await made.ready()
@@ -156,8 +156,8 @@ async def test_a_damaged_node_refuses_to_start_and_says_what_to_do(tmp_path: Pat
         damage_base,
     ],
 )
-async def test_a_damaged_node_is_healed_from_its_peers(tmp_path: Path, damage) -> None:
-    """Its data are set aside, it comes back through a learner, and everything acknowledged is there."""
+async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None:
+    """The node quarantines its data, rejoins as a learner, and regains every acknowledged write."""
     async with cluster(tmp_path, flags=HEAL) as made:
         leader = await made.leader()
         await made.ready()
@@ -165,12 +165,13 @@ async def test_a_damaged_node_is_healed_from_its_peers(tmp_path: Path, damage) -
         victim = next(node for node in made.nodes if node is not leader)
         old_id = node_id(victim)
         if damage is lose_log_end:
-            assert await asyncio.to_thread(victim.stop) == 0  # which leaves its log at rest
+            # A clean stop records the synced end of the log.
+            assert await asyncio.to_thread(victim.stop) == 0
         else:
             victim.kill()
         damage(victim)
         victim.start()
-        await whole_again(made, victim, old_id)
+        await wait_until_replaced(made, victim, old_id)
         why = (victim.data / "set-aside-damaged" / "DAMAGED").read_text()
         assert damage is not lose_log_end or "synced data is missing" in why, why
         assert (victim.data / "set-aside-damaged" / "raft").is_dir()
@@ -178,10 +179,10 @@ async def test_a_damaged_node_is_healed_from_its_peers(tmp_path: Path, damage) -
         await digests_equal(made, nobody_else=True)
 
 
-async def test_damage_met_by_a_reader_stops_the_node_and_is_not_forgotten(tmp_path: Path) -> None:
-    """RC-71. A table's middle is not read at the start: the first request that meets it must end the node.
+async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_path: Path) -> None:
+    """Startup does not read table data, so the first read that hits it must stop the node (RC-71).
 
-    Without history, whose rows would be in the damaged block instead of keys.
+    History is disabled, because its rows would fill the corrupt block instead of keys.
     """
     async with cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as made:
         leader = await made.leader()
@@ -194,7 +195,7 @@ async def test_damage_met_by_a_reader_stops_the_node_and_is_not_forgotten(tmp_pa
         victim.start()
 
         async def met() -> bool:
-            """Read everything there, again and again: values, refusals, never a wrong value."""
+            """Read all keys. Each read must return the correct value or an error."""
             if not victim.is_running or not await made.is_ready(victim):
                 return bool(victim.events("damaged_data_set_aside"))
             for key, value in list(writers.acknowledged.items())[:400]:
@@ -207,12 +208,12 @@ async def test_damage_met_by_a_reader_stops_the_node_and_is_not_forgotten(tmp_pa
             return bool(victim.events("damaged_data_set_aside"))
 
         await made.until(met, "the damage was met and the data set aside")
-        await whole_again(made, victim, old_id)
+        await wait_until_replaced(made, victim, old_id)
         check_kept(writers, await made.dump(victim, "w/"))
 
 
-async def test_when_too_many_are_damaged_nothing_is_set_aside(tmp_path: Path) -> None:
-    """Two of three at once: their copies may be the only ones. All wait for an operator, data untouched."""
+async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
+    """Two of three nodes may hold the only copies, so they keep their data for an operator."""
     async with cluster(tmp_path, flags=HEAL) as made:
         leader = await made.leader()
         await made.ready()
@@ -221,7 +222,7 @@ async def test_when_too_many_are_damaged_nothing_is_set_aside(tmp_path: Path) ->
         for victim in victims:
             victim.kill()
             damage_log(victim)
-        # At once, while the old leader still believes in itself.
+        # Restart immediately, before the old leader steps down.
         for victim in victims:
             victim.start()
         for victim in victims:
@@ -232,8 +233,8 @@ async def test_when_too_many_are_damaged_nothing_is_set_aside(tmp_path: Path) ->
             assert (victim.data / "raft" / "base").exists()
 
 
-async def test_when_all_are_damaged_no_new_cluster_is_founded(tmp_path: Path) -> None:
-    """RC-50: not even with every node's data set aside. An empty cluster would hide that all is lost."""
+async def test_no_new_cluster_is_bootstrapped_when_all_nodes_are_corrupt(tmp_path: Path) -> None:
+    """Even with all data quarantined, an empty new cluster would hide the data loss (RC-50)."""
     async with cluster(tmp_path, flags=HEAL) as made:
         await made.leader()
         await made.ready()
@@ -251,12 +252,12 @@ async def test_when_all_are_damaged_no_new_cluster_is_founded(tmp_path: Path) ->
             return all(len(node.events("founding_ruled_out")) == 1 for node in made.nodes)
 
         await made.until(waiting, "all of them say that they found nothing")
-        await asyncio.sleep(4.0)  # several rounds of looking for each other
+        await asyncio.sleep(4.0)  # Several discovery rounds.
         for node in made.nodes:
             facts = await made.status(node)
             assert facts is None or facts["state"].lower() != "leader"
         founded = [e for node in made.nodes for e in node.events("cluster_founded")]
-        assert len(founded) == 1, "only the first one, from before"
+        assert len(founded) == 1, "a second cluster was bootstrapped"
 
 
 PLACES = (
@@ -265,10 +266,10 @@ PLACES = (
 )  # fmt: skip
 
 
-async def test_random_damage_never_gives_a_wrong_value(tmp_path: Path) -> None:
-    """Flips and cuts at random places of a killed node: it starts with all of it, or it is healed.
+async def test_random_corruption_never_returns_a_wrong_value(tmp_path: Path) -> None:
+    """After random bit flips and truncations, a killed node starts intact or heals.
 
-    ``test_recovery_attack`` tries hundreds; this is the whole way, over the peers.
+    ``test_recovery_attack`` tries hundreds of cases offline. This test includes healing from peers.
     """
     seed = source_base()
     rng = random.Random(seed)
@@ -287,7 +288,7 @@ async def test_random_damage_never_gives_a_wrong_value(tmp_path: Path) -> None:
             found = [p for p in victim.data.glob(place) if p.stat().st_size]
             if not found:
                 place, found = "identity.json", [victim.data / "identity.json"]
-            what = hurt(rng, rng.choice(found))
+            what = corrupt_file(rng, rng.choice(found))
             victim.start()
             await made.ready()
             await settled(made)
@@ -298,9 +299,9 @@ async def test_random_damage_never_gives_a_wrong_value(tmp_path: Path) -> None:
 
 
 async def read_whole(made: Cluster, node: Node) -> dict[str, bytes]:
-    """Return the keys of a node that was damaged, when everything it holds can be read.
+    """Return the keys of a previously corrupted node, once all of its data is readable.
 
-    What the start did not look at ends the node when it is read: now, and not while another one is healed.
+    This triggers any corruption that startup missed now, instead of while another node is healing.
     """
 
     async def set_aside() -> bool:
@@ -317,8 +318,8 @@ async def read_whole(made: Cluster, node: Node) -> dict[str, bytes]:
     return await made.dump(node, "w/")
 
 
-def hurt(rng: random.Random, path: Path) -> str:
-    """Flip or cut where there is something."""
+def corrupt_file(rng: random.Random, path: Path) -> str:
+    """Flip a bit in, or truncate, the used part of a file."""
     used = len(path.read_bytes().rstrip(b"\0"))
     at = rng.randrange(max(1, used))
     if rng.random() < 0.6:

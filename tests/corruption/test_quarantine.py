@@ -1,4 +1,4 @@
-"""Laws of ``kvnode.disk.quarantine``: damage is remembered, and set aside once, whole, and never deleted."""
+"""``kvnode.disk.quarantine`` records corruption, and moves corrupt data aside once without loss."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.disk.crash_disk import CrashDisk, MachineStopped
 
 
 def filled() -> CrashDisk:
-    """A data directory with something in every place."""
+    """Return a data directory with a file in every location."""
     disk = CrashDisk(seed=7)
     open_identity(disk, "/d", "n-0", lambda: "id-1")
     for name in DATA_NAMES:
@@ -35,8 +35,8 @@ def filled() -> CrashDisk:
     return disk
 
 
-def test_the_first_damage_is_remembered_and_keeps_the_node_from_starting() -> None:
-    """RC-71: RocksDB opens on a table whose middle nobody has read; the next start must still know."""
+def test_first_corruption_is_recorded_and_prevents_startup() -> None:
+    """RocksDB can open a corrupt table, so the next start relies on the marker file (RC-71)."""
     disk = filled()
     check_mark(disk, "/d")
     mark(disk, "/d", "the table 12.sst")
@@ -46,8 +46,8 @@ def test_the_first_damage_is_remembered_and_keeps_the_node_from_starting() -> No
         check_mark(disk, "/d")
 
 
-def test_setting_aside_may_be_cut_off_anywhere_and_loses_nothing() -> None:
-    """It is finished at the next try; until then the directory is no beginning (RC-50)."""
+def test_interrupted_quarantine_loses_nothing() -> None:
+    """The next attempt completes it. Until then, the directory does not count as empty (RC-50)."""
     for step in range(1, 60):
         disk = filled()
         disk.crash_at = step
@@ -60,7 +60,7 @@ def test_setting_aside_may_be_cut_off_anywhere_and_loses_nothing() -> None:
         if not disk.exists(f"/d/{TARGET_NAME}/{MARK_NAME}"):
             with_mark = disk.exists(f"/d/{MARK_NAME}")
             moved = not all(disk.exists(f"/d/{name}") for name in (*DATA_NAMES, "identity.json"))
-            assert with_mark or not moved, f"step {step}: half moved, and nobody would know"
+            assert with_mark or not moved, f"step {step}: partially moved without a marker"
             set_damaged_aside(disk, "/d", "why")
         for name in DATA_NAMES:
             assert disk.inode(f"/d/{TARGET_NAME}/{name}/data").now == name.encode()
@@ -70,11 +70,11 @@ def test_setting_aside_may_be_cut_off_anywhere_and_loses_nothing() -> None:
         assert fresh.identity.record.node_id == "id-2"
         if finished:
             break
-    assert step > 10, "every step was tried"
+    assert step > 10, "too few crash points"
 
 
-def test_damage_that_comes_back_is_not_set_aside_again() -> None:
-    """A failing disk would fill its volume with copies, and hide behind them."""
+def test_second_corruption_is_not_quarantined() -> None:
+    """Otherwise a failing disk would go unnoticed and fill its volume with copies."""
     disk = filled()
     set_damaged_aside(disk, "/d", "once")
     open_identity(disk, "/d", "n-0", lambda: "id-2")
@@ -83,7 +83,7 @@ def test_damage_that_comes_back_is_not_set_aside_again() -> None:
     assert disk.exists("/d/identity.json")
 
 
-def test_the_cluster_is_known_as_far_as_the_identity_can_be_read() -> None:
+def test_cluster_id_is_unknown_without_a_readable_identity() -> None:
     disk = filled()
     assert known_cluster(disk, "/d") == ""
     disk.damage("/d/identity.json", b"{")
@@ -92,8 +92,8 @@ def test_the_cluster_is_known_as_far_as_the_identity_can_be_read() -> None:
     assert known_cluster(disk, "/d") == ""
 
 
-def test_a_directory_with_data_set_aside_founds_no_cluster(tmp_path: Path) -> None:
-    """All nodes damaged at once must wait for each other, not begin anew with nothing."""
+def test_node_with_quarantined_data_may_not_bootstrap(tmp_path: Path) -> None:
+    """If all nodes are corrupt, they must wait instead of bootstrapping an empty cluster."""
     first = DataDir.open(str(tmp_path), "n-0")
     assert first.may_found
     first.open_journal()[0].close()
@@ -105,7 +105,7 @@ def test_a_directory_with_data_set_aside_founds_no_cluster(tmp_path: Path) -> No
     second.close()
 
 
-def test_a_marked_directory_is_refused_and_the_lock_is_free_again(tmp_path: Path) -> None:
+def test_marked_directory_is_rejected_and_its_lock_is_released(tmp_path: Path) -> None:
     first = DataDir.open(str(tmp_path), "n-0")
     first.mark_damaged(CorruptLog("a table"))
     with pytest.raises(DirectoryInUse):

@@ -1,8 +1,8 @@
-"""Every file of a real node's directory, flipped and cut at random offsets, and then the recovery of a node.
+"""Recovery after random bit flips and truncations in every file of a real data directory.
 
-A node with small bounds is filled through HTTP and killed, so that its directory holds a compacted log, a
-store behind it, several tables and a write-ahead log. Law: the recovered node holds every acknowledged
-write, or it refuses and says where the damage is.
+A node with small limits is filled over HTTP and killed. Its directory then has a compacted log, a store
+that lags behind the log, several tables and a write-ahead log. Recovery must either restore every
+acknowledged write or fail with an error that locates the corruption.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def value_of(number: int) -> bytes:
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory of a node that was killed after ``KEYS`` acknowledged writes."""
+    """Return the directory of a node that was killed after ``KEYS`` acknowledged writes."""
     root = tmp_path_factory.mktemp("node")
 
     async def fill() -> Path:
@@ -71,11 +71,11 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
             for turn in range(0, KEYS, 30):
                 await asyncio.gather(*(put(made, node, n) for n in range(turn, turn + 30)))
                 await asyncio.sleep(0.05)
-            await asyncio.sleep(1.5)  # a round of compaction, which comes once a second
+            await asyncio.sleep(1.5)  # Compaction runs once per second.
             for number in range(KEYS, KEYS + 60):
                 await put(made, node, number)
             async with asyncio.timeout(30):
-                while not is_at_rest(node.data / "raft"):  # noqa: ASYNC110  # files tell nobody
+                while not is_at_rest(node.data / "raft"):  # noqa: ASYNC110  # polls a file
                     await asyncio.sleep(0.1)
             node.kill()
             return node.data
@@ -87,19 +87,19 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
     path = asyncio.run(fill())
     assert len(list((path / "raft").glob("*.seg"))) >= 1
-    assert list((path / "state" / "1").glob("*.sst")), "the store was flushed into tables"
+    assert list((path / "state" / "1").glob("*.sst")), "the store was not flushed"
     return path
 
 
 def is_at_rest(raft: Path) -> bool:
-    """Whether the hard state says that the log is synced to the end of its last frame."""
+    """Return whether the hard state records the log as synced up to its last frame."""
     last = max(raft.glob("*.seg"))
     noted = log_end_noted((raft / "hard_state").read_bytes())
     return noted == (int(last.name.partition("-")[0]), len(last.read_bytes().rstrip(b"\0")))
 
 
 class DirectJournal:
-    """``kvnode.ports.Journal`` without a thread."""
+    """A synchronous implementation of ``kvnode.ports.Journal``."""
 
     def __init__(self, core: JournalCore) -> None:
         self.core = core
@@ -124,7 +124,7 @@ class DirectJournal:
 
 
 def recovered_pairs(directory: Path) -> dict[bytes, bytes]:
-    """What a node started on this directory would serve; raises when it would not start."""
+    """Return the keys that a node would serve from this directory, or raise its startup error."""
     data_dir = DataDir.open(str(directory), "kvnode-0")
     core = engines = None
     try:
@@ -135,13 +135,13 @@ def recovered_pairs(directory: Path) -> dict[bytes, bytes]:
         store = recovery.store
         try:
             later = [e for e in recovery.entries if e.index > store.applied_index]
-            # A cluster of one: what is durable is committed.
+            # In a single-node cluster, every durable entry is committed.
             store.apply_batch(
                 [(e.index, decode(e.data) if e.kind == EntryKind.COMMAND else None) for e in later]
             )
             pairs = {pair.key: pair.value for pair in list_pairs(store)}
             with closing(store.engine.scan(b"", None)) as rows:
-                deque(rows, maxlen=0)  # damage in what no list reads is met here
+                deque(rows, maxlen=0)  # Detect corruption in rows that no list reads.
             assert check(store) == []
             return pairs
         finally:
@@ -156,7 +156,7 @@ EXPECTED = {b"k%d" % number: value_of(number) for number in range(KEYS + 60)}
 
 
 def says_where(error: KvnodeError, directory: Path) -> None:
-    """A file, or that the store and the log do not belong together."""
+    """Assert that the error names a file, or reports a mismatch between store and log."""
     text = str(error)
     assert str(directory) in text or "the store has applied" in text, text
 
@@ -174,13 +174,13 @@ def attack(source: Path, scratch: Path, damage: Callable[[Path], str]) -> tuple[
         raise AssertionError(f"{what}: not a refusal that heals: {error!r}") from error
     wrong = [key for key, value in EXPECTED.items() if pairs.get(key) != value]
     assert not wrong, f"{what}: {len(wrong)} acknowledged writes are lost or wrong, {wrong[:3]}"
-    assert len(pairs) == len(EXPECTED), f"{what}: keys that nobody wrote"
+    assert len(pairs) == len(EXPECTED), f"{what}: unexpected keys"
     return what, "whole"
 
 
 def flip_or_cut(rng: random.Random, path: Path) -> str:
     data = bytearray(path.read_bytes())
-    # Most of a segment is zeros that wait: half of the damage goes where something was written.
+    # A segment is mostly preallocated zeros, so aim half of the corruption at written data.
     used = len(data.rstrip(b"\0")) if rng.random() < 0.5 else len(data)
     at = rng.randrange(max(1, used))
     dice = rng.random()
@@ -200,13 +200,13 @@ def flip_or_cut(rng: random.Random, path: Path) -> str:
     return f"{path.parent.name}/{path.name} of {len(data)}: {what}"
 
 
-def test_undamaged_it_is_all_there(original: Path, tmp_path: Path) -> None:
-    """Else the rest proves nothing."""
+def test_intact_directory_recovers_every_write(original: Path, tmp_path: Path) -> None:
+    """This is the control for the corruption tests."""
     assert attack(original, tmp_path / "scratch", lambda _: "nothing")[1] == "whole"
 
 
 @pytest.mark.parametrize("seed", [1, None])
-def test_no_damage_to_any_file_loses_an_acknowledged_write(
+def test_corrupting_any_file_never_silently_loses_a_write(
     original: Path, tmp_path: Path, seed: int | None
 ) -> None:
     seed = seed or source_base()
@@ -214,7 +214,7 @@ def test_no_damage_to_any_file_loses_an_acknowledged_write(
     rng = random.Random(seed)
     names = sorted(p.relative_to(original) for p in original.rglob("*") if p.is_file())
     names = [name for name in names if (original / name).stat().st_size]
-    # Every kind of file as often as every other, however many tables there are.
+    # Pick each kind of file equally often, regardless of the number of tables.
     kinds: dict[str, list[Path]] = {}
     for name in names:
         kinds.setdefault(name.suffix if name.suffix in (".sst", ".log") else name.name, []).append(
@@ -237,8 +237,8 @@ def test_no_damage_to_any_file_loses_an_acknowledged_write(
     "name", ["identity.json", "raft/base", "raft/hard_state", "raft", "state", "state/CURRENT",
              "state/1", "state/1/CURRENT", "state/1/MANIFEST-*", "raft/*.seg"],
 )  # fmt: skip
-def test_what_is_missing_is_missed(original: Path, tmp_path: Path, name: str) -> None:
-    """RC-50, RC-73: an absent file is never an empty beginning."""
+def test_missing_file_is_detected(original: Path, tmp_path: Path, name: str) -> None:
+    """A missing file must never be treated as a fresh start (RC-50, RC-73)."""
 
     def remove(directory: Path) -> str:
         for path in directory.glob(name):
@@ -251,8 +251,8 @@ def test_what_is_missing_is_missed(original: Path, tmp_path: Path, name: str) ->
     assert attack(original, tmp_path / "scratch", remove)[1] == "refused"
 
 
-def test_a_damaged_snapshot_file_is_refused(original: Path, tmp_path: Path) -> None:
-    """A received snapshot that was not loaded yet is the only copy of what it replaces (RC-37)."""
+def test_corrupt_snapshot_file_is_rejected(original: Path, tmp_path: Path) -> None:
+    """A received snapshot that is not loaded yet is the node's only copy of that state (RC-37)."""
     rng = random.Random(5)
 
     def damage(directory: Path) -> str:

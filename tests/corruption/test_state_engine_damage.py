@@ -1,8 +1,8 @@
-"""Every file of the state engine, flipped and cut: what comes back is whole, older but whole, or refused.
+"""A state engine with corrupt files returns a consistent, possibly older, state or an error.
 
-RocksDB alone does not keep this promise: a manifest that lost its end is taken for an older state, the newest
-write-ahead log is replayed on top, and the result has a hole. ``kvnode.disk.rocks.milestones``
-finds that; these tests fail without it.
+RocksDB alone does not guarantee this. It treats a truncated manifest as an older state and replays the
+newest write-ahead log on top, which leaves a hole in the data. ``kvnode.disk.rocks.milestones`` detects
+such holes, and these tests fail without it.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ def write(engine: RocksEngine, first: int, count: int, seed: int = 1) -> None:
 
 @pytest.fixture(scope="module")
 def crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What a killed process leaves: several flushes in the manifest, and a write-ahead log behind."""
+    """Return the files of a killed process: several flushes and an unflushed write-ahead log."""
     root = tmp_path_factory.mktemp("engine")
     engine = RocksEngineFactory(root / "state", SMALL).open_current()
     write(engine, 1, BATCHES)
     engine.flush()
-    # The files as they are now are what the system's cache holds if the process ends at this line.
+    # A copy taken now equals what the page cache would hold after a kill.
     copy_still(root / "state", root / "crashed")
     engine.close()
     return root / "crashed"
 
 
 def copy_still(source: Path, target: Path) -> None:
-    """Copy a live engine's files at a moment when its background work leaves them alone."""
+    """Copy an open engine's files while background work is not changing them."""
 
     def facts() -> list[tuple[str, int, int]]:
         found = [path for path in source.rglob("*") if path.is_file()]
@@ -71,7 +71,7 @@ def copy_still(source: Path, target: Path) -> None:
 
 
 def damaged(rng: random.Random, source: Path, target: Path, name: str) -> str:
-    """Copy, and flip or cut one file. Returns what was done."""
+    """Copy the directory, flip a bit in or truncate one file, and describe the change."""
     shutil.rmtree(target, ignore_errors=True)
     shutil.copytree(source, target)
     path = target / "1" / name
@@ -89,10 +89,10 @@ def damaged(rng: random.Random, source: Path, target: Path, name: str) -> str:
 
 
 def judge(directory: Path, what: str) -> str:
-    """Open, read everything; the verdict in a word. Fails on a wrong answer."""
+    """Open the engine, read everything and return a verdict. Fails on incorrect data."""
     opened = False
     engine: RocksEngine | None = None
-    # Who reads for ever in C holds the interpreter: no other time limit would end that.
+    # A loop in C code holds the GIL, so no other kind of timeout would fire.
     faulthandler.dump_traceback_later(100, exit=True, file=sys.__stderr__)
     try:
         engine = RocksEngineFactory(directory, SMALL).open_current()
@@ -100,7 +100,7 @@ def judge(directory: Path, what: str) -> str:
         store = Store(engine)
         list_pairs(store)
         with closing(engine.scan(b"", None)) as rows:
-            deque(rows, maxlen=0)  # damage in what no list reads is met here
+            deque(rows, maxlen=0)  # Detect corruption in rows that no list reads.
         problems = check(store)
         verdict = "whole" if store.applied_index == BATCHES else "older and whole"
     except CorruptLog as error:
@@ -123,8 +123,8 @@ def attack(crashed: Path, scratch: Path, seed: int, names: list[str], cases: int
     return found
 
 
-def test_a_manifest_that_lost_its_end_is_refused_or_harmless(crashed: Path, tmp_path: Path) -> None:
-    """Without milestones one in three cuts gives a store with all indexes and holes in its data."""
+def test_truncated_manifest_is_rejected_or_harmless(crashed: Path, tmp_path: Path) -> None:
+    """Without milestones, one in three truncations leaves current indexes but missing data."""
     [manifest] = (crashed / "1").glob("MANIFEST-*")
     size = manifest.stat().st_size
     for at in range(0, size, max(1, size // 40)):
@@ -139,7 +139,7 @@ def test_a_manifest_that_lost_its_end_is_refused_or_harmless(crashed: Path, tmp_
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", [1, 2])
-def test_no_damaged_file_of_the_engine_gives_a_wrong_value(
+def test_corrupt_engine_file_never_returns_a_wrong_value(
     crashed: Path, tmp_path: Path, seed: int
 ) -> None:
     names = [path.name for path in (crashed / "1").iterdir() if path.stat().st_size]
@@ -149,10 +149,10 @@ def test_no_damaged_file_of_the_engine_gives_a_wrong_value(
     assert found["refused at open"] > 30
 
 
-def test_a_batch_that_became_a_table_is_missed_when_the_manifest_forgets_it(
+def test_ingested_table_missing_from_the_manifest_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has a milestone of its own, and so has what follows."""
+    """An ingested batch and the writes after it have separate milestones."""
     engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
     engine.write([(b"a", b"1")])
     [manifest] = engine.path.glob("MANIFEST-*")
@@ -172,8 +172,8 @@ def test_a_batch_that_became_a_table_is_missed_when_the_manifest_forgets_it(
         RocksEngineFactory(tmp_path / "copy", SMALL).open_current()
 
 
-def test_the_milestones_see_a_hole(tmp_path: Path) -> None:
-    """The check itself, without RocksDB's help: one milestone is gone."""
+def test_missing_milestone_is_detected(tmp_path: Path) -> None:
+    """Tests the check directly by deleting one milestone."""
     engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
     write(engine, 1, 1000)
     batch = rocks_engine.WriteBatch(raw_mode=True)
@@ -186,8 +186,7 @@ def test_the_milestones_see_a_hole(tmp_path: Path) -> None:
         RocksEngineFactory(tmp_path / "state", SMALL).open_current()
 
 
-def test_old_milestones_go_and_none_is_ever_seen_from_outside(tmp_path: Path) -> None:
-    """They are bounded in number, and no row of the store."""
+def test_milestones_are_pruned_and_hidden_from_scans(tmp_path: Path) -> None:
     engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
     for turn in range(80):
         engine.write([(b"k%d" % turn, b"x" * 17_000)])
@@ -205,8 +204,8 @@ def test_old_milestones_go_and_none_is_ever_seen_from_outside(tmp_path: Path) ->
     engine.close()
 
 
-def test_every_start_begins_a_mile(tmp_path: Path) -> None:
-    """Opening flushes what was replayed, so what follows may lie behind a hole."""
+def test_every_start_adds_a_milestone(tmp_path: Path) -> None:
+    """Opening flushes the replayed writes, so a hole could appear before any later write."""
     for turn in range(1, 4):
         engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
         engine.write([(b"k", b"%d" % turn)])
@@ -217,8 +216,9 @@ def test_every_start_begins_a_mile(tmp_path: Path) -> None:
 def opened_where_keys_are_damaged(
     crashed: Path, folder: Path, heard: list[CorruptLog]
 ) -> RocksEngine:
-    """Flip a bit in every table, at the first place that opening does not notice and reading the keys does:
-    which rows share a block depends on when the engine flushed.
+    """Flip a bit in every table at the first offset that breaks reading the keys but not opening.
+
+    The offset must be searched for, because the block layout depends on when the engine flushed.
     """
     for place in range(100, 1 << 20, 200):
         state = folder / f"state-{place}"
@@ -242,8 +242,10 @@ def opened_where_keys_are_damaged(
     raise AssertionError("no key was damaged")
 
 
-def test_whoever_meets_damage_the_node_hears_of_it(crashed: Path, tmp_path: Path) -> None:
-    """A read in a request or in a snapshot's thread must end the node as surely as an apply (RC-71)."""
+def test_corruption_found_by_any_reader_is_reported_to_the_node(
+    crashed: Path, tmp_path: Path
+) -> None:
+    """Corruption found by a request or a snapshot thread must stop the node too (RC-71)."""
     heard: list[CorruptLog] = []
     engine = opened_where_keys_are_damaged(crashed, tmp_path, heard)
     store = Store(engine)
@@ -258,4 +260,4 @@ def test_whoever_meets_damage_the_node_hears_of_it(crashed: Path, tmp_path: Path
     engine.close()
     with pytest.raises(InvariantBroken):
         engine.get(b"k")
-    assert len(heard) == 2, "a bug is no damage"
+    assert len(heard) == 2, "a bug was reported as corruption"

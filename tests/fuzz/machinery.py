@@ -1,9 +1,9 @@
-"""What every fuzz target shares: mutations, bounds on a case, and a seed that repeats a failure.
+"""Shared fuzzing support: mutations, time and memory limits, and reproducible seeds.
 
-A target is a function of a random generator: it makes one input, feeds it, and checks its laws. Half of
-the cases come from a fixed seed, and half from one that is derived from the source: every change of the code
-meets cases that nobody ran before, and the same source the same ones. ``KVNODE_FUZZ_SEED`` is another
-one, and ``KVNODE_FUZZ_CASES`` makes a run longer.
+A fuzz target takes a random generator, builds one input, and checks its invariants. Half of the cases
+use a fixed seed. The other half use a seed derived from the source, so each change runs new cases and
+each commit is reproducible. ``KVNODE_FUZZ_SEED`` overrides that seed, and ``KVNODE_FUZZ_CASES`` sets
+the number of cases.
 """
 
 from __future__ import annotations
@@ -21,38 +21,38 @@ from types import FrameType
 from tests.source import source_base
 
 CASES = int(os.environ.get("KVNODE_FUZZ_CASES", "10000"))
-"""Per target in ``make test``; half with each seed."""
+"""Cases per target in ``make test``, split between the two seeds."""
 QUICK_CASES = 150
-"""Per target in plain ``pytest``."""
+"""Cases per target in a plain ``pytest`` run."""
 FIXED_SEED = 20_240_229
 CASE_S_MAX = 5.0
-"""No case may take longer, on a machine that is busy with other things; they take about a millisecond."""
+"""Time limit per case, generous enough for a busy machine. A typical case takes about 1 ms."""
 GROWTH_BYTES_MAX = 96 << 20
-"""How much the process may have grown at its peak: one large input, and what the allocator keeps."""
+"""Limit on peak memory growth, which allows for one large input and allocator overhead."""
 HEADROOM_BYTES = 3 << 30
-"""Address space that a case may ask for. A length that lies asks for more and gets ``MemoryError``."""
+"""Address space limit per case. Allocating for a forged length raises ``MemoryError``."""
 
 INTERESTING = (0, 1, 7, 8, 127, 128, 255, 256, 4095, 4096, 65535, 65536, 2**31 - 1, 2**31,
                2**32 - 1, 2**53, 2**63 - 1, 2**63, 2**64 - 1)  # fmt: skip
 
 
 class Hang(BaseException):
-    """A case did not come back. No code under test may catch it."""
+    """A case exceeded its time limit. Code under test must not catch this."""
 
 
 def fresh_seed() -> int:
-    """A seed that this source has and no earlier one had, or the one to repeat."""
+    """Return ``KVNODE_FUZZ_SEED`` if set, or else a seed derived from the source."""
     given = os.environ.get("KVNODE_FUZZ_SEED")
     return int(given) if given else source_base()
 
 
 def seeds() -> list[int]:
-    """The seeds of one full run."""
+    """Return the seeds of a full run."""
     return [FIXED_SEED, fresh_seed()]
 
 
 def fuzz(case: Callable[[random.Random], None], seed: int, cases: int) -> None:
-    """Run cases one by one, each with its own generator, within bounds of time and memory."""
+    """Run cases within the time and memory limits, each with its own random generator."""
     print(f"fuzz: KVNODE_FUZZ_SEED={seed}, {cases} cases")
     with bounded() as watch:
         for number in range(cases):
@@ -69,7 +69,7 @@ def fuzz(case: Callable[[random.Random], None], seed: int, cases: int) -> None:
 
 @contextmanager
 def bounded() -> Iterator[Callable[[str], None]]:
-    """Bound the time of each case and the memory of all; yields what begins a case."""
+    """Limit the time per case and the total memory. Yields a function that starts a case."""
     began = time.monotonic()
     name = "the first case"
 
@@ -98,7 +98,7 @@ def bounded() -> Iterator[Callable[[str], None]]:
 
 
 def peak_bytes() -> int:
-    """The most that this process ever had resident."""
+    """Return the peak resident memory of this process."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
@@ -111,37 +111,37 @@ def _address_space() -> int:
 
 
 def flip(rng: random.Random, data: bytearray) -> None:
-    """One bit."""
+    """Flip one bit."""
     if data:
         data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
 
 
 def truncate(rng: random.Random, data: bytearray) -> None:
-    """The end is missing."""
+    """Drop the end of the data."""
     del data[rng.randrange(len(data) + 1) :]
 
 
 def remove(rng: random.Random, data: bytearray) -> None:
-    """A piece in the middle is missing."""
+    """Remove a random slice."""
     start = rng.randrange(len(data) + 1)
     del data[start : start + rng.choice((1, 2, 4, 16, 512))]
 
 
 def insert(rng: random.Random, data: bytearray) -> None:
-    """Noise in the middle."""
+    """Insert random bytes."""
     at = rng.randrange(len(data) + 1)
     data[at:at] = rng.randbytes(rng.choice((1, 2, 4, 16, 100)))
 
 
 def repeat(rng: random.Random, data: bytearray) -> None:
-    """A piece comes several times."""
+    """Repeat a random slice several times."""
     start = rng.randrange(len(data) + 1)
     piece = data[start : start + rng.choice((1, 8, 64, 512))]
     data[start:start] = piece * rng.choice((1, 2, 30))
 
 
 def overwrite(rng: random.Random, data: bytearray) -> None:
-    """A piece is zeros, ones, or noise."""
+    """Overwrite a slice with zeros, ones or random bytes."""
     start = rng.randrange(len(data) + 1)
     size = min(rng.choice((1, 4, 8, 512, 4096)), len(data) - start)
     fill = rng.choice((bytes(size), b"\xff" * size, rng.randbytes(size)))
@@ -149,7 +149,7 @@ def overwrite(rng: random.Random, data: bytearray) -> None:
 
 
 def lie(rng: random.Random, data: bytearray) -> None:
-    """A number becomes another one: most lengths and counts are numbers somewhere."""
+    """Overwrite bytes with another integer, in order to hit length and count fields."""
     width = rng.choice((1, 2, 4, 8))
     if len(data) >= width:
         at = rng.randrange(len(data) - width + 1)
@@ -158,7 +158,7 @@ def lie(rng: random.Random, data: bytearray) -> None:
 
 
 def swap(rng: random.Random, data: bytearray) -> None:
-    """Two pieces change places."""
+    """Swap two slices."""
     size = rng.choice((1, 4, 32, 512))
     if len(data) >= 2 * size:
         a = rng.randrange(len(data) - 2 * size + 1)
@@ -172,7 +172,7 @@ MUTATIONS: tuple[Callable[[random.Random, bytearray], None], ...] = (
 
 
 def mutate(rng: random.Random, valid: bytes, others: Sequence[bytes] = ()) -> bytes:
-    """Damage a valid input in one to four ways; sometimes its end is another's, or all is noise."""
+    """Apply one to four mutations, or occasionally splice in another input or return noise."""
     dice = rng.random()
     if dice < 0.02:
         return rng.randbytes(rng.choice((0, 1, 3, 64, 600)))
@@ -189,7 +189,7 @@ def mutate(rng: random.Random, valid: bytes, others: Sequence[bytes] = ()) -> by
 
 
 def value(rng: random.Random, depth: int = 3) -> object:
-    """Any plain value, as JSON or msgpack may hold it."""
+    """Return a random value that JSON or msgpack can represent."""
     kind = rng.randrange(9 if depth else 7)
     match kind:
         case 0:
@@ -209,7 +209,7 @@ def value(rng: random.Random, depth: int = 3) -> object:
 
 
 def text(rng: random.Random) -> str:
-    """Short text: plain, odd, or long."""
+    """Return a random string that is ordinary, unusual or long."""
     alphabet = rng.choice(
         ("abcxyz-019", "é\u2028\U0001f600\x7f\x00 \t", "0123456789.-+e", '[]{}",:')
     )

@@ -1,4 +1,4 @@
-"""A file system that is a dictionary: quick to copy, and it never fails by itself."""
+"""A dictionary-backed file system that is cheap to copy and injects no faults."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ CAPACITY = 1 << 20
 
 
 class MemoryFile:
-    """One open file."""
+    """An open in-memory file."""
 
     def __init__(self, path: str, data: bytearray) -> None:
         self.path = path
@@ -39,7 +39,7 @@ class MemoryFile:
 
 
 class MemoryFiles:
-    """Implements ``kvnode.disk.files.FileSystem``. Directories exist as soon as they are made or used."""
+    """Implements ``kvnode.disk.files.FileSystem``. Directories are created implicitly."""
 
     def __init__(self, files: dict[str, bytes] | None = None) -> None:
         self.files = {path: bytearray(data) for path, data in (files or {}).items()}

@@ -1,7 +1,7 @@
-"""Snapshot archives: damaged, forged with right checksums, forged inside.
+"""Fuzzing of snapshot archives that are corrupt, or forged with valid checksums.
 
-Law: ``BadArchive``, or a state that a store can hold and that contradicts nothing. Never another
-exception, never more than a little memory.
+Reading an archive must raise ``BadArchive`` or produce a consistent store. It must raise no other
+exception and use little memory.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def build(content: bytes) -> bytes:
 
 
 def consume(data: bytes) -> None:
-    """What the server does with an archive, to the end."""
+    """Restore an archive completely, as the server does."""
     try:
         container = open_container(
             io.BytesIO(data), io.BytesIO(), STATE_BYTES_MAX, lambda _size: None
@@ -59,22 +59,22 @@ def consume(data: bytes) -> None:
 
 
 def damaged_case(rng: random.Random) -> None:
-    """The file as it is on a disk that decays."""
+    """Mutate the compressed file."""
     consume(mutate(rng, archive(rng.choice(states())), [archive()]))
 
 
 def tar_case(rng: random.Random) -> None:
-    """A whole gzip of a damaged tar."""
+    """Mutate the tar file inside a valid gzip stream."""
     consume(gzip.compress(mutate(rng, build(rng.choice(states())), [build(states()[0])]), 1))
 
 
 def state_case(rng: random.Random) -> None:
-    """Right checksums over a damaged state."""
+    """Mutate the state and recompute the checksums."""
     consume(gzip.compress(build(mutate(rng, rng.choice(states()), states())), 1))
 
 
 def meta_case(rng: random.Random) -> None:
-    """Right checksums over damaged metadata, and damaged lists of checksums."""
+    """Mutate the metadata with valid checksums, or mutate the checksum list."""
     content = states()[3]
     files = {"meta.json": mutate(rng, meta(len(content))), "state.bin": content}
     listed = sums(files)
@@ -87,7 +87,7 @@ TARGETS = [damaged_case, tar_case, state_case, meta_case]
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_archives_quickly(case: Callable[[random.Random], None]) -> None:
+def test_fuzzed_archive_is_rejected_or_consistent(case: Callable[[random.Random], None]) -> None:
     fuzz(case, seeds()[1], QUICK_CASES // len(TARGETS))
 
 
@@ -95,5 +95,7 @@ def test_archives_quickly(case: Callable[[random.Random], None]) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", seeds(), ids=["fixed", "fresh"])
 @pytest.mark.parametrize("case", TARGETS)
-def test_archives(case: Callable[[random.Random], None], seed: int) -> None:
+def test_fuzzed_archive_is_rejected_or_consistent_long_run(
+    case: Callable[[random.Random], None], seed: int
+) -> None:
     fuzz(case, seed, CASES // 2 // len(TARGETS))

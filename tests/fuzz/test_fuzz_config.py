@@ -1,6 +1,6 @@
-"""Flags, variables and files that somebody mistyped, generated or cut off.
+"""Fuzzing of flags, environment variables and configuration files.
 
-Law: a checked ``Config``, or ``SettingError`` that says where to look.
+Loading must return a valid ``Config`` or raise a ``SettingError`` that names the source.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ domain = <<-EOF
 
 
 def word(rng: random.Random) -> str:
-    """A value as it may stand in a command line. A zero byte cannot."""
+    """Return a random command-line argument, which cannot contain a NUL byte."""
     chosen = rng.choice(WORDS) if rng.random() < 0.6 else text(rng)
     return chosen.replace("\0", "") or "x"
 
@@ -87,7 +87,7 @@ def variables(rng: random.Random) -> dict[str, str]:
 
 
 def file(rng: random.Random, directory: Path) -> list[str]:
-    """A JSON, TOML or HCL file, sound or not; its flag."""
+    """Write a valid or invalid JSON, TOML or HCL file, and return the flag that loads it."""
     dice = rng.random()
     if dice < 0.25:
         return []
@@ -114,7 +114,7 @@ def file(rng: random.Random, directory: Path) -> list[str]:
         )
     else:
         path, data = directory / "c.toml", b"a = " + b"[" * rng.choice((100, 900, 5000))
-    path.unlink(missing_ok=True)  # ext4 syncs what is truncated and written again
+    path.unlink(missing_ok=True)  # ext4 syncs a file that is truncated and rewritten.
     path.write_bytes(data)
     return [f"--config-file={path}"]
 
@@ -139,12 +139,12 @@ def case(tmp_path: Path):
     return run
 
 
-def test_what_an_operator_gives(case) -> None:
+def test_fuzzed_config_is_rejected_or_valid(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_what_an_operator_gives_for_long(case) -> None:
+def test_fuzzed_config_is_rejected_or_valid_long_run(case) -> None:
     for seed in seeds():
         fuzz(case, seed, CASES // 2)

@@ -1,7 +1,7 @@
-"""Everything that a disk hands back: log, base, hard state, identity, snapshot files.
+"""Fuzzing of the files on disk: log, log base, hard state, identity and snapshots.
 
-Law: what was written, or ``CorruptLog``; for files of another format or name ``ForeignDirectory``. Never
-another exception, never an entry that nobody wrote, never a second vote.
+Reading must return the written data, or raise ``CorruptLog`` (``ForeignDirectory`` for another format
+or node name). It must never raise another exception, invent an entry or allow a second vote.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ MEMBERSHIP = Membership(
 
 
 def names(error: Exception, path: str) -> None:
-    """Whoever reads the log must know which file to look at."""
+    """Assert that the error names the affected file."""
     assert path in str(error), error
 
 
@@ -63,9 +63,7 @@ def entry(index: int, term: int, size: int) -> Entry:
 
 @cache
 def log_image() -> tuple[dict[str, bytes], tuple[tuple[Entry, ...], ...]]:
-    """A log over several segments, with a compacted beginning and a tail that was replaced; and what it
-    held after each of its frames.
-    """
+    """Return a multi-segment log with a compacted head and a replaced tail, and its entries per frame."""
     files = MemoryFiles()
     RaftLog.create(files, "/d", LogBase(ZERO, Membership()))
     log, _ = RaftLog.open(files, "/d")
@@ -95,16 +93,16 @@ def log_case(rng: random.Random) -> None:
     except CorruptLog as error:
         names(error, "/d")
         return
-    # Frames that a disk turned into zeros, up to the end of the log, look like writes never finished.
-    # Nothing less is taken for that: see ``tests/disk/test_log_format.py`` for flips and cuts.
-    assert tuple(entries) in history, "entries that never were there together"
+    # Zeroed frames at the end of the log look like torn writes, so an earlier state is acceptable.
+    # Other corruption is not; ``tests/disk/test_log_format.py`` covers bit flips and truncation.
+    assert tuple(entries) in history, "the log never had these entries"
     log.append([entry(log.last_index + 1, 9, 30)])
     log.close()
     assert RaftLog.open(files, "/d")[1][:-1] == entries
 
 
 def forged_log_case(rng: random.Random) -> None:
-    """Frames whose checksums are right and whose content is nonsense: by a bug, or a newer version."""
+    """Forge frames with valid checksums and invalid content, as a bug or newer version might write."""
     image, _ = log_image()
     files = MemoryFiles(image)
     path = rng.choice([p for p in sorted(image) if p.endswith(".seg")])
@@ -169,7 +167,7 @@ def hard_state_case(rng: random.Random) -> None:
     except CorruptLog as error:
         names(error, path)
         return
-    assert found.state == states[-1], "both copies were equal: an older state is nowhere"
+    assert found.state == states[-1], "neither copy holds an older state"
     assert found.log_end == hard_state.log_end
 
 
@@ -204,7 +202,7 @@ def identity_case(rng: random.Random) -> None:
     except (CorruptLog, ForeignDirectory) as error:
         names(error, "/d")
         return
-    if not forged:  # each opening is a run of its own, in front of the earlier ones
+    if not forged:  # Each open prepends a new run.
         assert found.record.runs[1:] == first.record.runs
         began = first.record._replace(boot=first.record.boot + 1, runs=found.record.runs)
         assert found.record == began
@@ -267,13 +265,13 @@ TARGETS = [log_case, forged_log_case, base_case, hard_state_case, identity_case,
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_a_disk_hands_back(case) -> None:
+def test_fuzzed_file_is_rejected_or_intact(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_a_disk_hands_back_for_long(case) -> None:
+def test_fuzzed_file_is_rejected_or_intact_long_run(case) -> None:
     for seed in seeds():
         fuzz(case, seed, CASES // 2)

@@ -1,4 +1,4 @@
-"""Whatever comes to the DNS port is answered within its bounds, or not at all."""
+"""Fuzzing of the DNS server: any message gets a response within the size limit, or is dropped."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def message_case(rng: random.Random) -> None:
     assert answer[2] & 0x80
     try:
         asked = DNSRecord.parse(message)
-    except (DNSError, UnicodeDecodeError):  # also where a name is not ASCII, which may be asked for
+    except (DNSError, UnicodeDecodeError):  # Queries may contain non-ASCII names.
         assert message != whole
         return
     read = DNSRecord.parse(answer)
@@ -56,12 +56,12 @@ def message_case(rng: random.Random) -> None:
     assert read.questions in ([], asked.questions)
 
 
-def test_messages() -> None:
+def test_fuzzed_message_gets_a_valid_response_or_none() -> None:
     fuzz(message_case, seeds()[0], QUICK_CASES)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_messages_for_long() -> None:
+def test_fuzzed_message_gets_a_valid_response_or_none_long_run() -> None:
     for seed in seeds():
         fuzz(message_case, seed, CASES // 2)

@@ -1,8 +1,8 @@
-"""Whatever bytes arrive on the HTTP port, in whatever pieces.
+"""Fuzzing of the HTTP port with arbitrary bytes in arbitrary fragments.
 
-Laws: every answer is one that the contract knows, and none says "internal error"; nothing is stored
-that the same bytes in one piece would not have stored; both shells store the same, so that nobody can
-smuggle a request past one of them; and when the connection is gone nothing of it is left.
+Every response has a documented status and is not an internal error. Fragmentation does not change what
+is stored. The fast path and the aiohttp server store the same data, which rules out request smuggling.
+A closed connection leaks no resources.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ SETTINGS = HttpSettings(
     url_bytes_max=1500, header_bytes_max=3000, pipeline_max=4,
 )  # fmt: skip
 KNOWN = {100, 200, 301, 307, 400, 404, 405, 408, 409, 413, 414, 417, 422, 431, 500, 501, 505}
-"""500 under /v1 only, for Consul's own refusals."""
+"""Documented statuses. 500 occurs only under /v1, for errors that Consul reports that way."""
 
 
 # -- requests ---------------------------------------------------------------------------------------
@@ -71,7 +71,7 @@ def query(rng: random.Random) -> bytes:
 
 
 def plain(rng: random.Random) -> bytes:
-    """A request as clients send it; most of them, so that there is something to get wrong."""
+    """Return a well-formed request. Most requests are valid, so that writes actually happen."""
     target = rng.choice((b"/v1/kv/a", b"/kv/b", b"/v1/kv/web/color?cas=0", b"/v1/kv/a?flags=7",
                          b"/v1/kv/n?add=1", b"/kv/c?copy=a", b"/v1/kv/?move=a&recurse",
                          b"/v1/kv/a?ttl=5s", b"/v1/kv/?keys&limit=2"))  # fmt: skip
@@ -95,7 +95,7 @@ SESSION = {"Name": "n", "TTL": "15s", "LockDelay": "5s", "Behavior": "delete", "
 
 
 def document(rng: random.Random) -> bytes:
-    """A JSON body: sound, with a value of another kind somewhere, damaged, or deeply nested."""
+    """Return a JSON body that is valid, wrongly typed, corrupt or deeply nested."""
     chosen: Any = rng.choice((TXN[: rng.randrange(6)], SESSION, [rng.choice(TXN)]))
     dice = rng.random()
     if dice < 0.02:
@@ -114,7 +114,7 @@ def document(rng: random.Random) -> bytes:
 
 
 def other_route(rng: random.Random) -> bytes:
-    """A request to a route with a body of JSON, or with none."""
+    """Return a request to another route, with a JSON body or none."""
     method, path = rng.choice((
         ("PUT", "/v1/txn"), ("PUT", "/v1/session/create"), ("PUT", "/v1/session/destroy/x"),
         ("PUT", "/v1/session/renew/7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"), ("GET", "/v1/session/list"),
@@ -129,7 +129,7 @@ def other_route(rng: random.Random) -> bytes:
 
 
 def request(rng: random.Random) -> bytes:
-    """One request: plain, or with something odd about it."""
+    """Return a well-formed or malformed request."""
     dice = rng.random()
     if dice < 0.55:
         return plain(rng)
@@ -169,7 +169,7 @@ def chunked(rng: random.Random, body: bytes) -> bytes:
 
 
 def stream(rng: random.Random) -> list[bytes]:
-    """What one client sends in all."""
+    """Return all requests of one connection."""
     requests = [request(rng) for _ in range(rng.choice((1, 1, 2, 3, 6)))]
     if rng.random() < 0.6:
         at = rng.randrange(len(requests))
@@ -178,7 +178,7 @@ def stream(rng: random.Random) -> list[bytes]:
 
 
 def pieces(rng: random.Random, data: bytes) -> list[bytes]:
-    """The same bytes as the network may deliver them."""
+    """Split the bytes into fragments as a network might."""
     dice = rng.random()
     if dice < 0.3 or not data:
         return [data]
@@ -192,7 +192,7 @@ def pieces(rng: random.Random, data: bytes) -> list[bytes]:
 
 
 class Socket(asyncio.Transport):
-    """Collects what is written; reads are handed in by the test."""
+    """A fake transport that collects writes. The test supplies the reads."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -209,7 +209,7 @@ class Socket(asyncio.Transport):
         return self.protocol
 
     def write(self, data: Any) -> None:
-        assert not self.wrote_eof, "written after the end"
+        assert not self.wrote_eof, "write after EOF"
         self.written += data
 
     def writelines(self, parts: Any) -> None:
@@ -247,39 +247,37 @@ class Socket(asyncio.Transport):
         pass
 
 
-class Told(NamedTuple):
-    """What became of the bytes of one connection."""
+class Exchange(NamedTuple):
+    """The responses and stored commands that resulted from one connection."""
 
     answer: bytes
     stored: list[Command]
     is_lean: bool
-    """The full shell had no part in it."""
+    """Whether the fast path handled the whole connection."""
 
 
-def nameless(command: Command) -> Command:
-    """The same without the id that a new session gets by chance."""
+def without_session_id(command: Command) -> Command:
+    """Return the command without its randomly generated session ID."""
     if isinstance(command, Idempotent):
-        return command._replace(command=nameless(command.command))
+        return command._replace(command=without_session_id(command.command))
     if isinstance(command, SessionCreate):
         return command._replace(session_id=str(uuid.UUID(int=0)))
     return command
 
 
 class Shell:
-    """A server that never listens."""
+    """An HTTP server that is driven directly, without a listening socket."""
 
     def __init__(self, *, fast_path: bool) -> None:
         self.replica = FakeReplica()
-        self.replica._ticking = (
-            True  # no time passes here: what is stored depends on the bytes alone
-        )
+        self.replica._ticking = True  # No time passes, so only the bytes determine what is stored.
         settings = replace(SETTINGS, fast_path=fast_path)
         self.server = HttpServer(HttpContext(replica=self.replica, settings=settings))
         self.hub = self.server._hub
         self.hub.start()
 
-    async def talk(self, parts: list[bytes], *, is_patient: bool = False) -> Told:
-        """Deliver the pieces, then the end; return what was answered and stored."""
+    async def talk(self, parts: list[bytes], *, is_patient: bool = False) -> Exchange:
+        """Deliver the fragments and EOF, and return the responses and stored commands."""
         self.replica.commands.clear()
         socket = Socket()
         first = socket.protocol = self.hub.make_connection()
@@ -298,11 +296,11 @@ class Shell:
         socket.close()
         await self.turns(socket)
         is_lean = socket.protocol is first
-        stored = [nameless(command) for command in self.replica.commands]
-        return Told(bytes(socket.written), stored, is_lean)
+        stored = [without_session_id(command) for command in self.replica.commands]
+        return Exchange(bytes(socket.written), stored, is_lean)
 
     async def turns(self, socket: Socket) -> None:
-        """Let the loop go round until nothing more happens."""
+        """Run the event loop until it is idle."""
         idle, before = 0, (-1, -1)
         while idle < 6:
             await asyncio.sleep(0)
@@ -313,15 +311,15 @@ class Shell:
         self.hub.close()
 
 
-def split_answers(data: bytes) -> list[tuple[int, bytes]]:
-    """Status and body of each answer; fails when they are not well-formed."""
+def split_responses(data: bytes) -> list[tuple[int, bytes]]:
+    """Return the status and body of each response, asserting that they are well-formed."""
     found = []
     while data:
         head, end, rest = data.partition(b"\r\n\r\n")
-        assert end, f"an answer breaks off: {data[:200]!r}"
+        assert end, f"truncated response: {data[:200]!r}"
         lines = head.split(b"\r\n")
         version, status, *_ = lines[0].split(b" ", 2)
-        assert version.startswith(b"HTTP/"), lines[0]  # in the version that was asked
+        assert version.startswith(b"HTTP/"), lines[0]  # The version follows the request's.
         if status == b"100":
             data = rest
             continue
@@ -334,7 +332,7 @@ def split_answers(data: bytes) -> list[tuple[int, bytes]]:
 
 
 class Failures:
-    """What reached the loop's handler of last resort."""
+    """Collects errors that reach the event loop's exception handler."""
 
     def __init__(self) -> None:
         self.found: list[Any] = []
@@ -363,7 +361,7 @@ def run_connections(seed: int, cases: int) -> None:
             whole = await lean.talk([data])
             split = await lean.talk(pieces(rng, data))
             other = await full.talk([data]) if rng.random() < 0.3 else whole
-            # Only where a client waits for its answers a connection may go back to the lean shell.
+            # A connection can return to the fast path only if the client waits for its responses.
             parts = [part for each in requests for part in pieces(rng, each)]
             patient = await lean.talk(parts, is_patient=True) if len(requests) > 2 else whole
             shown = f"{data[:1500]!r}"
@@ -372,8 +370,8 @@ def run_connections(seed: int, cases: int) -> None:
                 check(told, shown, bodiless=b"HEAD" in data)
             stored += len(whole.stored)
             lean_only += whole.is_lean
-            assert agree(whole, split), f"the pieces changed what is stored: {shown}"
-            assert agree(whole, other), f"the shells do not agree about {shown}"
+            assert agree(whole, split), f"fragmentation changed what is stored: {shown}"
+            assert agree(whole, other), f"fast path and aiohttp differ on {shown}"
             for shell in (lean, full):
                 gate = shell.server.gate
                 left = (
@@ -388,7 +386,7 @@ def run_connections(seed: int, cases: int) -> None:
         fuzz(lambda rng: runner.run(one(rng)), seed, cases)
         runner.run(close(lean, full))
         print(f"fuzz: {stored} writes stored, {lean_only} connections all on the lean path")
-        assert stored > cases // 4, "a run in which nothing is stored proves nothing"
+        assert stored > cases // 4, "too few cases stored anything"
         assert lean_only > cases // 8
 
 
@@ -397,12 +395,12 @@ async def close(*shells: Shell) -> None:
         shell.close()
 
 
-def agree(one: Told, other: Told) -> bool:
-    """Whether two ways of delivering the same bytes stored the same.
+def agree(one: Exchange, other: Exchange) -> bool:
+    """Return whether two deliveries of the same bytes stored the same commands.
 
-    The full shell may give up earlier, and must say so: aiohttp drops what came in one piece with
-    nonsense. The lean shell alone leaves no doubt, except about heads that are too long: it may have
-    handed the connection over before it saw how long.
+    The aiohttp server may stop earlier if it reports an error, because it drops requests that arrive in
+    the same fragment as invalid data. The fast path must match exactly, except for oversized headers:
+    it may hand the connection to aiohttp before it knows their size.
     """
     fewer, more = sorted((one, other), key=lambda told: len(told.stored))
     if fewer.stored == more.stored:
@@ -413,40 +411,40 @@ def agree(one: Told, other: Told) -> bool:
     return fewer.stored == more.stored[: len(fewer.stored)] and status >= 400
 
 
-def check(told: Told, shown: str, *, bodiless: bool) -> None:
-    """An answer is one that the contract knows."""
+def check(told: Exchange, shown: str, *, bodiless: bool) -> None:
+    """Assert that every response has a documented status and no internal error."""
     for command in told.stored:
         check_command(command)
     if bodiless:
-        return  # answers to HEAD have no body: they cannot be told apart by their lengths
-    for status, body in split_answers(told.answer):
+        return  # HEAD responses have no body, so Content-Length cannot delimit them.
+    for status, body in split_responses(told.answer):
         assert status in KNOWN, (status, shown)
         assert b"internal error" not in body, shown
         assert b"Traceback" not in body, shown
 
 
 def last_status(answer: bytes) -> int:
-    """Of the last answer; 0 when there is none."""
+    """Return the status of the last response, or 0 if there is none."""
     found = re.findall(rb"HTTP/[0-9]\.[0-9] ([0-9]{3}) ", answer)
     return int(found[-1]) if found else 0
 
 
-def test_connections() -> None:
+def test_fuzzed_connection_is_handled_consistently() -> None:
     run_connections(seeds()[0], QUICK_CASES // 2)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_connections_for_long() -> None:
+def test_fuzzed_connection_is_handled_consistently_long_run() -> None:
     for seed in seeds():
         run_connections(seed, CASES // 2)
 
 
-# -- the pure parts -----------------------------------------------------------------------------------
+# -- parsers --------------------------------------------------------------------------------------
 
 
 def parse_case(rng: random.Random) -> None:
-    """``kv.parse`` on any method, path, query and body: an operation that can be applied, or an answer."""
+    """Check that ``kv.parse`` returns a valid operation or a response for any request."""
     prefix = rng.choice((kv.V1_PREFIX, kv.OWN_PREFIX))
     path = prefix + (mutate(rng, key(rng)) if rng.random() < 0.6 else key(rng))
     raw_query = query(rng)[1:]
@@ -462,7 +460,7 @@ def parse_case(rng: random.Random) -> None:
                 assert name.isascii()
                 assert "\r" not in shown
                 assert "\n" not in shown
-            # A key that makes us split our own head is the classic of this trade.
+            # A key must not cause HTTP response splitting.
             assert found.head == b"" or found.head.endswith(b"\r\n")
             assert b"\r\n\r\n" not in found.head
         case Write():
@@ -475,7 +473,7 @@ def parse_case(rng: random.Random) -> None:
 
 
 def golang_case(rng: random.Random) -> None:
-    """The pieces of Go: a value, or ``ValueError`` with a text."""
+    """Check that the Go-compatible parsers return a value or raise a printable ``ValueError``."""
     raw = mutate(rng, query(rng))
     values = parse_query(raw)
     assert parse_query(encode_query(values).encode()) == values
@@ -496,13 +494,13 @@ def golang_case(rng: random.Random) -> None:
 
 
 @pytest.mark.parametrize("case", [parse_case, golang_case])
-def test_pure_parts(case: Any) -> None:
+def test_parsers_handle_fuzzed_input(case: Any) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", [parse_case, golang_case])
-def test_pure_parts_for_long(case: Any) -> None:
+def test_parsers_handle_fuzzed_input_long_run(case: Any) -> None:
     for seed in seeds():
         fuzz(case, seed, CASES // 2)

@@ -1,7 +1,7 @@
-"""Everything that a peer, or a stranger on the peer port, can send.
+"""Fuzzing of the peer protocol, from both peers and unidentified clients.
 
-Law: a value that the rooms above may trust, or ``RemoteProtocolError``; memory in proportion to what
-was received, whatever lengths it announces.
+Decoding must return a validated value or raise ``RemoteProtocolError``. Memory use must be proportional
+to the bytes received, regardless of declared lengths.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ COMMANDS = (
 
 @cache
 def frames() -> tuple[bytes, ...]:
-    """One valid frame of every kind."""
+    """Return one valid frame of every kind."""
     made: list[tuple[Any, ...]] = [(framing.RAFT, encode_message(message)) for message in MESSAGES]
     made += [
         (framing.RAFT, *(encode_message(message) for message in MESSAGES)),
@@ -95,7 +95,7 @@ def frames() -> tuple[bytes, ...]:
 
 
 def bomb(rng: random.Random) -> bytes:
-    """Nested announcements of much more than there is: each level would reserve what it says."""
+    """Return nested containers that declare huge lengths, to provoke large allocations."""
     kind = rng.choice((b"\xdd", b"\xdd", b"\xdf", b"\xc6", b"\xdb", b"\xc9"))
     levels = rng.choice((1, 3, 500, 1000))
     padding = rng.choice((0, 5000, 200_000, 3_000_000))
@@ -107,7 +107,7 @@ def bomb(rng: random.Random) -> bytes:
 
 
 def packed(rng: random.Random) -> bytes:
-    """Plain data of any shape."""
+    """Return a random msgpack value."""
     return bytes(msgpack.packb(value(rng, 4), unicode_errors="surrogatepass"))
 
 
@@ -115,7 +115,7 @@ def packed(rng: random.Random) -> bytes:
 
 
 def framing_case(rng: random.Random) -> None:
-    """A stream of frames, damaged, in pieces of any size: what comes out does not depend on the pieces."""
+    """Check that decoding a mutated stream does not depend on how it is fragmented."""
     stream = bytearray()
     for _ in range(rng.randrange(1, 5)):
         stream += rng.choice(frames())
@@ -138,7 +138,7 @@ def cut(stream: bytes, ends: Any, limit: int) -> tuple[list[bytes], bool]:
     try:
         for end in ends:
             for body in decoder.feed(stream[start:end]):
-                found.append(bytes(body))  # noqa: PERF401  # those before an error count too
+                found.append(bytes(body))  # noqa: PERF401  # keep the frames before an error
             start = end
             assert len(decoder._kept) <= limit + framing.HEADER_BYTES + 1000
     except RemoteProtocolError:
@@ -147,7 +147,7 @@ def cut(stream: bytes, ends: Any, limit: int) -> tuple[list[bytes], bool]:
 
 
 def read_frame(body: bytes) -> None:
-    """What a greeted connection does with a frame's body."""
+    """Decode a frame body as an established connection does."""
     try:
         frame = unpack_frame(body)
         if frame[0] == framing.RAFT:
@@ -164,7 +164,7 @@ def read_frame(body: bytes) -> None:
 
 
 def body_case(rng: random.Random) -> None:
-    """The body of one frame: mutated, any plain data, or a bomb; read as a peer's and as a stranger's."""
+    """Decode a mutated, random or oversized body under the limits before and after the handshake."""
     dice = rng.random()
     if dice < 0.6:
         body = mutate(rng, rng.choice(frames())[4:], [f[4:] for f in frames()])
@@ -191,7 +191,7 @@ def check_hello(hello: Hello) -> None:
 
 
 def message_case(rng: random.Random) -> None:
-    """A Raft message with one field replaced by any value."""
+    """Decode a Raft message with one field replaced by a random value."""
     raw = list(encode_message(rng.choice(MESSAGES)))
     for _ in range(rng.choice((1, 1, 2))):
         at = rng.randrange(len(raw))
@@ -216,14 +216,14 @@ def message_case(rng: random.Random) -> None:
 
 
 def as_tuples(item: Any) -> Any:
-    """Arrays as msgpack gives them back here."""
+    """Convert lists to tuples, as the msgpack decoder does."""
     if isinstance(item, list):
         return tuple(as_tuples(part) for part in item)
     return item
 
 
 def check_message(message: raft.Message) -> None:
-    """What the core takes for granted."""
+    """Assert the properties of a message that the Raft core relies on."""
     assert type(message) in {type(known) for known in MESSAGES}
     assert type(message.term) is int
     assert 0 <= message.term < 2**63
@@ -239,11 +239,11 @@ def check_message(message: raft.Message) -> None:
             assert isinstance(entry.kind, EntryKind)
 
 
-# -- what is inside requests --------------------------------------------------------------------------
+# -- request payloads -----------------------------------------------------------------------------
 
 
 def command_case(rng: random.Random) -> None:
-    """A forwarded command: an entry that no node could apply would stop them all."""
+    """Fuzz a forwarded command. An entry that cannot be applied would stop every node."""
     dice = rng.random()
     valid = [encode(command) for command in COMMANDS]
     data: Any
@@ -268,7 +268,7 @@ def command_case(rng: random.Random) -> None:
 
 
 def answer_case(rng: random.Random) -> None:
-    """The leader's answers and errors, and the texts of formation."""
+    """Fuzz the leader's results and errors, and the cluster formation messages."""
     item = as_tuples(value(rng, 4))
     try:
         result = decode_result(item)
@@ -299,18 +299,18 @@ def answer_case(rng: random.Random) -> None:
 TARGETS = [framing_case, body_case, message_case, command_case, answer_case]
 
 
-def test_every_kind_of_message_is_there() -> None:
+def test_corpus_has_every_message_type() -> None:
     assert {type(message) for message in MESSAGES} == set(get_args(raft.Message))
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_a_peer_sends(case) -> None:
+def test_fuzzed_peer_input_is_rejected_or_valid(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_a_peer_sends_for_long(case) -> None:
+def test_fuzzed_peer_input_is_rejected_or_valid_long_run(case) -> None:
     for seed in seeds():
         fuzz(case, seed, CASES // 2)

@@ -1,8 +1,8 @@
-"""A stranger at the peer port of a cluster that has a secret, and a listener that squats on an address.
+"""Fuzzing of peer authentication, with an unauthenticated dialler or listener.
 
-Law: whoever does not know the secret gets nothing looked at, whatever it sends, in whatever pieces, not
-even a refusal that would be believed; and it costs no more memory than one introduction. Whoever
-knows it gets in.
+Without the cluster secret, no input is processed or trusted, including rejections, however it is
+fragmented. Such a connection uses no more memory than one handshake. A peer with the secret is
+accepted.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ GUESSES = parse_secrets("the-secret-of-the-clustes\nanother-secret-altogether", 
 
 @cache
 def idle_loop() -> asyncio.AbstractEventLoop:
-    """Makes futures; never runs."""
+    """Return an event loop that is only used to create futures."""
     return asyncio.new_event_loop()
 
 
 class Pipe:
-    """The stream's other side: keeps what was written."""
+    """A fake transport that records writes."""
 
     def __init__(self) -> None:
         self.written = bytearray()
@@ -68,7 +68,7 @@ class Pipe:
 
 
 class Watcher:
-    """A hub that notes whatever a stranger got through to it."""
+    """A fake hub that records every message that passes authentication."""
 
     def __init__(self, secrets: Secrets) -> None:
         self.hello = OURS
@@ -122,7 +122,7 @@ def sent(pipe: Pipe) -> list[tuple[Any, ...]]:
 
 
 def answer_of(secrets: Secrets, pipe: Pipe, rng: random.Random, *, dialed: bool) -> list[bytes]:
-    """What somebody with these secrets sends, once it has seen the other's challenge."""
+    """Return the frames that a peer with these secrets sends in response to the challenge."""
     proof = Proof(secrets, dialed=dialed, channel=b"")
     frames = [proof.challenge()]
     for frame in sent(pipe):
@@ -137,7 +137,7 @@ def answer_of(secrets: Secrets, pipe: Pipe, rng: random.Random, *, dialed: bool)
 
 @cache
 def inner() -> tuple[bytes, ...]:
-    """What a proof may vouch for."""
+    """Return the frames that can follow a proof."""
     return (
         pack_frame(hello_frame(THEIRS, Lane.BULK)),
         pack_frame(hello_frame(THEIRS, Lane.ASK, "a" * 36)),
@@ -160,7 +160,7 @@ def stranger_case(rng: random.Random, *, dialed: bool) -> None:
         if dice < 0.4:
             data = b"".join(answer_of(GUESSES, pipe, rng, dialed=not dialed))
         elif dice < 0.6 and pipe.written:
-            data = bytes(pipe.written)  # what it heard, back to where it came from
+            data = bytes(pipe.written)  # Reflection attack.
         else:
             data = rng.choice(corpus)
         if rng.random() < 0.4:
@@ -171,7 +171,7 @@ def stranger_case(rng: random.Random, *, dialed: bool) -> None:
             assert len(connection._decoder._kept) <= framing.STRANGER_BYTES_MAX + 4 + 64
             if pipe.closed:
                 break
-        assert hub.through == [], "something of a stranger was looked at"
+        assert hub.through == [], "unauthenticated input was processed"
         assert connection.peer is None
         if pipe.closed:
             return
@@ -189,20 +189,20 @@ TARGETS = [listener_case, dialler_case]
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_a_stranger_sends(case) -> None:
+def test_unauthenticated_input_is_never_processed(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_a_stranger_sends_for_long(case) -> None:
+def test_unauthenticated_input_is_never_processed_long_run(case) -> None:
     for seed in seeds():
         fuzz(case, seed, CASES // 2)
 
 
-def test_the_fuzzers_ends_let_in_who_knows_the_secret() -> None:
-    """Else the law above would hold for nobody at all."""
+def test_harness_accepts_a_peer_with_the_secret() -> None:
+    """A harness that rejected every peer would pass the fuzz tests trivially."""
     dialler, their_hub, out = end(dialed=True)
     listener, our_hub, back = end(dialed=False)
     their_hub.hello = THEIRS

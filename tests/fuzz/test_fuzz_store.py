@@ -1,7 +1,7 @@
-"""Stored records and the chunks of snapshots.
+"""Fuzzing of stored records and snapshot chunks.
 
-Law: the value that was stored, or ``CorruptLog``. A snapshot that is not exactly what a store dumped
-never becomes a store.
+Decoding must return the stored value or raise ``CorruptLog``. A snapshot that differs from the original
+dump must never be loaded as a store.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ DECODERS: list[Callable[..., Any]] = [
     for name, function in inspect.getmembers(module, inspect.isfunction)
     if name.startswith("decode_")
 ]
-"""Every decoder of the modules, also those still to come."""
+"""All record decoders, discovered automatically so that new ones are included."""
 
 
 @cache
 def rows() -> tuple[tuple[bytes, bytes], ...]:
-    """What an engine holds after a bit of everything."""
+    """Return the rows of a store that has every kind of record."""
     engine = MemoryEngine()
     store = Store(engine)
     commands: list[Command] = [
@@ -50,7 +50,7 @@ def rows() -> tuple[tuple[bytes, bytes], ...]:
 
 @cache
 def chunks() -> tuple[bytes, ...]:
-    """The same as a snapshot of several chunks."""
+    """Return those rows as a snapshot of several chunks."""
     engine = MemoryEngine()
     engine.write(rows())
     dump = Store(engine).dump()
@@ -81,15 +81,15 @@ def pack(kind: int, part: list[tuple[bytes, bytes]]) -> bytes:
     return head + crc32(body).to_bytes(4, "little") + body
 
 
-def test_the_chunks_are_what_a_store_dumps() -> None:
-    """Else the cases below would all be refused for the wrong reason."""
+def test_unmodified_chunks_load_into_the_original_rows() -> None:
+    """Otherwise the fuzzed cases would be rejected for the wrong reason."""
     engine = MemoryEngine()
     load(engine, chunks())
     assert tuple(engine.scan(b"", None)) == rows()
 
 
 def record_case(rng: random.Random) -> None:
-    """Every decoder over every kind of row, damaged."""
+    """Run every decoder on mutated rows of every kind."""
     raw, record = rng.choice(rows())
     for decode in DECODERS:
         damaged_raw = mutate(rng, raw) if rng.random() < 0.5 else raw
@@ -101,7 +101,7 @@ def record_case(rng: random.Random) -> None:
 
 
 def chunk_case(rng: random.Random) -> None:
-    """Chunks lost, doubled, exchanged, damaged, or forged with a right checksum."""
+    """Drop, duplicate, swap or corrupt chunks, or forge one with a valid checksum."""
     stream = list(chunks())
     has_forged = False
     for _ in range(rng.choice((1, 1, 2))):
@@ -121,13 +121,14 @@ def chunk_case(rng: random.Random) -> None:
     try:
         load(engine, stream)
     except CorruptLog:
-        assert engine.get(records.META_KEY) is None, "what was refused must not be a store"
+        assert engine.get(records.META_KEY) is None, "a rejected snapshot left a usable store"
         return
     found = tuple(engine.scan(b"", None))
     if not has_forged:
         assert found == rows()
-    # Whoever can forge checksums can forge what no mark covers: the derived tables and the counters.
-    assert marked(found) == marked(rows()), "a row that no store ever wrote"
+    # With forged checksums, changes to derived tables and counters are undetectable, because the digest
+    # does not cover them.
+    assert marked(found) == marked(rows()), "a forged row was accepted"
 
 
 def marked(found: tuple[tuple[bytes, bytes], ...]) -> list[tuple[bytes, bytes]]:
@@ -149,13 +150,13 @@ TARGETS = [record_case, chunk_case]
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_an_engine_hands_back(case) -> None:
+def test_fuzzed_record_or_chunk_is_rejected_or_valid(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
-def test_what_an_engine_hands_back_for_long(case) -> None:
+def test_fuzzed_record_or_chunk_is_rejected_or_valid_long_run(case) -> None:
     for seed in seeds():
         fuzz(case, seed, CASES // 2)

@@ -1,19 +1,18 @@
-"""Is a history linearizable? Wing & Gong's search with Lowe's memory, key by key.
+"""A linearizability checker: Wing and Gong's search with Lowe's memoization, run per key.
 
-The model of one key is Consul's: a value **and** its ModifyIndex, so that a reused index, a change
-that nobody wrote, and an index that falls are found as well as stale reads and lost updates:
+As in Consul, a key is modelled as a value and its ModifyIndex. The checker therefore detects reused or
+decreasing indexes and phantom writes, as well as stale reads and lost updates:
 
-* a write's index is its position in the log: known ones take effect in the order of their indexes,
-  each above everything that took effect before;
-* an identical write changes nothing, not even the ModifyIndex;
-* ``cas`` compares with the ModifyIndex, 0 means "missing".
+* A write's index is its log position. Writes with known indexes take effect in index order.
+* Writing an identical value changes nothing, not even the ModifyIndex.
+* ``cas`` compares with the ModifyIndex, and 0 means that the key must not exist.
 
-An unknown write may take effect at any moment after its call, or never. Because values are unique, a
-read that shows its value also shows its index; one whose value nobody saw has an index that equals no
-index anybody saw, and all such writes are interchangeable, so only the oldest unused one is tried.
+A write with an unknown outcome may take effect at any time after its call, or never. Values are unique,
+so a read of its value also reveals its index. Unknown writes that were never read are interchangeable,
+so only the oldest unused one is tried.
 
-Verdicts: ``LINEARIZABLE``, ``VIOLATION`` (with an explanation), and ``UNKNOWN`` when the search was
-cut off: that is not a pass. 20,000 operations take a few seconds.
+The verdict is ``LINEARIZABLE``, ``VIOLATION`` with an explanation, or ``UNKNOWN`` if the step limit was
+reached. ``UNKNOWN`` is not a pass. Checking 20,000 operations takes a few seconds.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ STEPS_MAX = 2_000_000
 """Search steps per key before the verdict is ``UNKNOWN``; about ten seconds."""
 
 _UNSEEN = "\0unseen"
-"""The value of every write that nobody ever read."""
+"""Placeholder for any written value that was never read."""
 
 
 class Verdict(Enum):
@@ -42,7 +41,7 @@ class Verdict(Enum):
 
 
 class Report(NamedTuple):
-    """A verdict and why."""
+    """A verdict with its explanation."""
 
     verdict: Verdict
     explanation: str = ""
@@ -50,11 +49,11 @@ class Report(NamedTuple):
 
 
 class _State(NamedTuple):
-    """One key at one moment."""
+    """The model state of one key."""
 
     value: str | None
     modify_index: int | None
-    """None while the value's index is known to nobody, and while the key is missing."""
+    """None if the key is missing or its index was never observed."""
     floor: int
     """Highest known log index that took effect on this key."""
 
@@ -63,11 +62,11 @@ _EMPTY = _State(None, None, 0)
 
 
 def check(operations: Iterable[Operation], steps_max: int = STEPS_MAX) -> Report:
-    """Check a whole history.
+    """Check whether a history is linearizable.
 
     Args:
-        operations: Any order. Values of ``set`` are unique over the history.
-        steps_max: Bound on search steps, per key.
+        operations: The history, in any order. Every ``set`` must write a unique value.
+        steps_max: Limit on search steps per key.
     """
     history = list(operations)
     report = _order_of_indexes(history)
@@ -88,7 +87,7 @@ def check(operations: Iterable[Operation], steps_max: int = STEPS_MAX) -> Report
 
 
 def _order_of_indexes(operations: Sequence[Operation]) -> Report | None:
-    """Over all keys: what returned before another was called has the lower log index."""
+    """Check across all keys that a write that returned before another began has a lower index."""
     writes = [op for op in operations if op.kind != "read" and op.index is not None]
     by_return = sorted(writes, key=lambda op: op.returned)
     highest: Operation | None = None
@@ -110,21 +109,21 @@ def _order_of_indexes(operations: Sequence[Operation]) -> Report | None:
 
 @dataclass(slots=True)
 class _Node:
-    """A position of the search and what is still to be tried from it."""
+    """A search node and its remaining moves."""
 
     low: int
-    """Every completed operation before this one is done."""
+    """All completed operations before this position are linearized."""
     mask: int
-    """Bit i: completed operation ``low + i`` is done."""
+    """Bit i is set if completed operation ``low + i`` is linearized."""
     used: int
-    """Bit i: unknown operation i took effect."""
+    """Bit i is set if unknown operation i took effect."""
     state: _State
     moves: Iterator[tuple[int, bool, _State]]
-    """(operation, is it an unknown one, state afterwards)"""
+    """Yields (operation number, whether its outcome is unknown, resulting state)."""
 
 
 class _Search:
-    """Depth-first over (what is done, state); each pair is entered once."""
+    """A depth-first search that visits each (linearized set, state) pair once."""
 
     def __init__(self, key: str, operations: Sequence[Operation], steps_max: int) -> None:
         self._key = key
@@ -183,7 +182,9 @@ class _Search:
                 stack.append(self._enter(low, mask, used, state))
         node = deepest[1]
         stuck = [self._done_ops[i] for i in self._candidates(node.low, node.mask)[0]]
-        return self._violation(f"no order explains these; state {node.state}", stuck, steps)
+        return self._violation(
+            f"no order explains these operations; state {node.state}", stuck, steps
+        )
 
     def _violation(self, why: str, operations: Sequence[Operation], steps: int) -> Report:
         lines = [f"key {self._key}: {why}"]
@@ -194,7 +195,7 @@ class _Search:
         return _Node(low, mask, used, state, self._moves(low, mask, used, state))
 
     def _candidates(self, low: int, mask: int) -> tuple[list[int], float]:
-        """Completed operations that may come next, and the moment by which one of them must."""
+        """Return the completed operations that may be linearized next, and their earliest return time."""
         found: list[int] = []
         first_return = math.inf
         for number in range(low, len(self._done_ops)):
@@ -218,12 +219,12 @@ class _Search:
             ),
             default=math.inf,
         )
-        # Reads first: they never change what a later operation may do.
+        # Try reads first, because they do not change the state.
         for number in candidates:
             op = self._done_ops[number]
             if op.kind == "read" and op.value == state.value and self._fits(op, state):
                 yield number, False, state
-                return  # a read that fits now may always be placed now
+                return  # A matching read can always be linearized immediately.
         for number in candidates:
             op = self._done_ops[number]
             if op.kind == "read" or (op.index is not None and op.index > next_index):
@@ -261,7 +262,7 @@ class _Search:
     def _apply(
         op: Operation, index: int | None, applied: bool | None, state: _State
     ) -> _State | None:
-        """The state after a write that answered ``applied`` at ``index``; None: it cannot have."""
+        """Return the state after a write with this result and index, or None if that is impossible."""
         if index is not None and index <= state.floor:
             return None
         floor = state.floor if index is None else index
@@ -272,7 +273,7 @@ class _Search:
         else:
             holds = state.value is not None and state.modify_index == op.cas
         if op.kind == "delete" and state.value is None:
-            holds = True  # deleting a missing key succeeds, whatever the condition
+            holds = True  # Deleting a missing key always succeeds.
         if applied is not None and applied != holds:
             return None
         if not holds:

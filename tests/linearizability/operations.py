@@ -1,9 +1,8 @@
-"""What a client saw: one record per operation, and a recorder that fills them in.
+"""Records client operations as a history for the linearizability checker.
 
-The vocabulary is shared by the simulator and by the tests on real processes. Three outcomes (RC-58):
-*ok* (answered), *failed* (certainly did not take effect; the record is dropped), *unknown* (may take
-effect at any later moment, so the operation stays open for ever). A read without an answer says
-nothing and is dropped.
+The simulator and the tests on real processes both use this module. An operation has one of three
+outcomes (RC-58): *ok* (it got a response), *failed* (it certainly had no effect and is dropped), or
+*unknown* (it may take effect at any later time and stays open). Reads without a response are dropped.
 """
 
 from __future__ import annotations
@@ -24,16 +23,17 @@ class Operation(NamedTuple):
     key: str
     called: float
     returned: float
-    """``math.inf``: the outcome is unknown."""
+    """Time of the response, or ``math.inf`` if the outcome is unknown."""
     value: str | None = None
-    """Written, or read (None: the key was missing). Written values are unique in a history."""
+    """The value written or read, or None for a missing key. Written values are unique in a history."""
     cas: int | None = None
-    """``set`` and ``delete``: the condition (None: none; 0: only if missing; N: ModifyIndex == N)."""
+    """The expected ModifyIndex of a write. 0 requires a missing key, and None is unconditional."""
     applied: bool | None = None
-    """``set`` and ``delete`` with a known outcome: what the store answered."""
+    """The result of a ``set`` or ``delete`` whose outcome is known."""
     index: int | None = None  # type: ignore[assignment]  # a field, not tuple.index
-    """Known outcome of a write: the log index it was applied at, when the answer gave one. Read:
-    the ModifyIndex that came with the value, None when the key was missing."""
+    """For a write, its log index if the response included one. For a read, the ModifyIndex, or None if
+    the key was missing.
+    """
 
     @property
     def unknown(self) -> bool:
@@ -43,7 +43,7 @@ class Operation(NamedTuple):
 
 @dataclass
 class Pending:
-    """A call under way; finish it with exactly one of the three outcomes."""
+    """An operation in progress. Finish it with exactly one of ``ok``, ``failed`` and ``unknown``."""
 
     recorder: Recorder
     number: int
@@ -63,7 +63,7 @@ class Pending:
         applied: bool | None = None,
         index: int | None = None,
     ) -> None:
-        """The answer came. Reads give ``value`` and ``index``, writes ``applied`` and ``index``."""
+        """Record a response: ``value`` and ``index`` for reads, ``applied`` and ``index`` for writes."""
         self._finish(
             Operation(
                 self.client,
@@ -79,11 +79,11 @@ class Pending:
         )
 
     def failed(self) -> None:
-        """It certainly took no effect: nothing to record."""
+        """Drop an operation that certainly had no effect."""
         self._finish(None)
 
     def unknown(self) -> None:
-        """Nobody knows. A write stays open for ever, a read is dropped."""
+        """Record an unknown outcome. A write stays open, and a read is dropped."""
         if self.kind == "read":
             self._finish(None)
         else:
@@ -100,7 +100,7 @@ class Pending:
             )
 
     def _finish(self, operation: Operation | None) -> None:
-        assert not self.done, "an operation has one outcome"
+        assert not self.done, "the operation is already finished"
         self.done = True
         del self.recorder.pending[self.number]
         if operation is not None:
@@ -126,7 +126,7 @@ class Recorder:
         value: str | None = None,
         cas: int | None = None,
     ) -> Pending:
-        """Note the call; the caller notes the return on what this gives back."""
+        """Record the start of an operation, and return the handle for recording its outcome."""
         self.calls += 1
         pending = Pending(self, self.calls, client, kind, key, now, value, cas)
         self.pending[self.calls] = pending

@@ -1,4 +1,4 @@
-"""The judge is judged: histories known to be good pass, histories known to be bad do not."""
+"""The linearizability checker accepts valid histories and rejects invalid ones."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def read(called: float, returned: float, value: str | None, index: int | None) -
 GOOD = {
     "empty": [],
     "reads see the write": [wrote(0, 1, "x", 5), read(2, 3, "x", 5)],
-    "a read beside a write may see either": [
+    "a read concurrent with a write may see either": [
         wrote(0, 10, "x", 5),
         read(1, 2, None, None),
         read(3, 4, "x", 5),
@@ -50,7 +50,7 @@ GOOD = {
         read(200, 201, "x", 9),
     ],
     "an unknown write that never took effect": [unknown(0, "x"), read(100, 101, None, None)],
-    "a refused cas explained by an unknown write that nobody read": [
+    "a failed cas explained by an unread unknown write": [
         wrote(0, 1, "x", 3),
         unknown(2, "y"),
         Operation("c", "set", "k", 3, 4, "z", cas=3, applied=False, index=7),
@@ -67,7 +67,7 @@ GOOD = {
         read(8, 9, "y", 9),
     ],
     "a delete of a missing key": [deleted(0, 1, 4), read(2, 3, None, None)],
-    "writes whose answers named no index": [
+    "writes whose responses had no index": [
         wrote(0, 1, "x", None),
         wrote(2, 3, "y", None),
         read(4, 5, "y", 8),
@@ -78,7 +78,7 @@ BAD = {
     "stale read": [wrote(0, 1, "x", 5), wrote(2, 3, "y", 6), read(4, 5, "x", 5)],
     "lost update": [wrote(0, 1, "x", 5), read(2, 3, None, None)],
     "reads go back": [wrote(0, 10, "x", 5), read(1, 2, "x", 5), read(3, 4, None, None)],
-    "a value from nowhere": [read(0, 1, "ghost", 5)],
+    "a value that was never written": [read(0, 1, "ghost", 5)],
     "two writes, one index": [wrote(0, 1, "x", 5), wrote(2, 3, "y", 5)],
     "one value, two indexes": [
         wrote(0, 1, "x", 5),
@@ -86,13 +86,13 @@ BAD = {
         read(4, 5, "x", 6),
     ],
     "the index of the value is not the write's": [wrote(0, 1, "x", 5), read(2, 3, "x", 6)],
-    "an index that falls": [wrote(0, 1, "x", 5), wrote(2, 3, "y", 4)],
+    "a decreasing index": [wrote(0, 1, "x", 5), wrote(2, 3, "y", 4)],
     "two cas on one index both succeed": [
         wrote(0, 1, "x", 5),
         Operation("c", "set", "k", 2, 9, "y", cas=5, applied=True, index=6),
         Operation("e", "set", "k", 2, 9, "z", cas=5, applied=True, index=7),
     ],
-    "a cas refused without a reason": [
+    "a cas that fails without a reason": [
         wrote(0, 1, "x", 5),
         Operation("c", "set", "k", 2, 3, "y", cas=5, applied=False, index=6),
     ],
@@ -132,12 +132,12 @@ def test_good_histories_pass(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_bad_histories_are_refused(name: str) -> None:
+def test_bad_histories_are_rejected(name: str) -> None:
     assert check(BAD[name]).verdict is Verdict.VIOLATION
 
 
 def generate(seed: int, count: int, keys: int, clients: int) -> list[Operation]:
-    """A history of a correct store: effects happen between call and return, or late if unknown."""
+    """Generate a history of a correct store. Writes with unknown outcomes may take effect late."""
     rng = random.Random(seed)
     state: dict[str, tuple[str, int]] = {}
     effects: list[tuple[float, int, Operation]] = []
@@ -157,7 +157,7 @@ def generate(seed: int, count: int, keys: int, clients: int) -> list[Operation]:
         effects.append((effect, number, op))
     history: list[Operation] = []
     index = 0
-    shown: set[int] = set()  # clients compare with indexes that somebody was told
+    shown: set[int] = set()  # Clients use only observed indexes for cas.
     for _effect, number, op in sorted(effects, key=lambda e: e[:2]):
         current = state.get(op.key)
         if op.kind == "read":
@@ -201,7 +201,7 @@ def test_histories_of_a_correct_store_pass(seed: int) -> None:
 
 @pytest.mark.slow
 def test_twenty_thousand_operations_take_seconds() -> None:
-    """The chaos tests record that many; a judge that needs minutes would be switched off."""
+    """The chaos tests record histories of this size, so the checker must handle them quickly."""
     history = generate(1, 20_000, keys=20, clients=20)
     began = time.process_time()
     report = check(history)
@@ -210,7 +210,7 @@ def test_twenty_thousand_operations_take_seconds() -> None:
 
 
 def _break(history: list[Operation], rng: random.Random) -> list[Operation] | None:
-    """Let one read return the value before the one it returned, long after that was overwritten."""
+    """Make one read return a value that had been overwritten before the read began."""
     reads = [
         (number, op)
         for number, op in enumerate(history)
@@ -245,13 +245,12 @@ def test_a_single_stale_read_in_a_long_history_is_found(seed: int) -> None:
     assert check(broken).verdict is Verdict.VIOLATION
 
 
-def test_a_search_that_is_cut_off_is_no_pass() -> None:
-    """The time-out of the checker is "unknown", not "passed"."""
+def test_exceeding_the_step_limit_gives_an_unknown_verdict() -> None:
     report = check(generate(1, 300, keys=1, clients=5), steps_max=10)
     assert report.verdict is Verdict.UNKNOWN
 
 
-def test_the_recorder_keeps_what_may_matter() -> None:
+def test_recorder_drops_failed_writes_and_unknown_reads() -> None:
     recorder = Recorder()
     recorder.call("a", "set", "k", 0, value="x").ok(1, applied=True, index=3)
     recorder.call("a", "set", "k", 2, value="y").failed()

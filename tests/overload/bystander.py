@@ -1,4 +1,4 @@
-"""Whether the machine itself stood still while something was measured on it."""
+"""Detects stalls of the test machine during a measurement."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import time
 from pathlib import Path
 
 STALL_S = 0.9
-"""A machine, or its disk, that stands still for so long may cost a leader its office, and proves nothing."""
+"""A machine or disk stall of this length can cause an election that is not kvnode's fault."""
 
 
 class Bystander:
-    """How long this machine stood still at the longest: a thread that sleeps, writes and syncs."""
+    """Measures the machine's longest stall with a thread that sleeps, writes and syncs."""
 
     def __init__(self, directory: Path) -> None:
         self.longest_s = 0.0

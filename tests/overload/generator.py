@@ -1,7 +1,7 @@
-"""An open-loop client in a process of its own: it asks at a given rate, whether or not it is answered.
+"""An open-loop load generator, which sends at a fixed rate regardless of responses.
 
-The number of connections and of requests under way on each is bounded; what finds no place is counted as
-turned away at the door. Prints one JSON object. Run as ``python -m tests.overload.generator``.
+Connections and in-flight requests per connection are limited, and excess requests are counted as
+``turned_away``. Run it as ``python -m tests.overload.generator``. It prints one JSON object.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ VALUE = b"v" * 100
 
 
 class Client(asyncio.Protocol):
-    """One connection; answers arrive in the order of the requests."""
+    """A pipelined HTTP connection."""
 
     def __init__(self, load: Load) -> None:
         self.load = load
@@ -67,7 +67,7 @@ class Client(asyncio.Protocol):
 
 
 class Load:
-    """All connections, and what became of each request."""
+    """Manages the connections and records the outcome of each request."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
@@ -169,7 +169,7 @@ def main() -> None:
     parser.add_argument("--depth", type=int, default=1)
     parser.add_argument("--prefix", default="load")
     parser.add_argument("--drain", type=float, default=20.0)
-    parser.add_argument("--keys", type=Path, required=True, help="file for what became of each key")
+    parser.add_argument("--keys", type=Path, required=True, help="output file for per-key results")
     options = parser.parse_args()
     load = Load(options)
     began = time.monotonic()

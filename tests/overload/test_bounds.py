@@ -1,4 +1,4 @@
-"""The HTTP port under clients that mean ill: bounded answers, bounded heads, and probes that get through."""
+"""HTTP limits on buffered responses, headers and connections, and the exemption of health probes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ VALUE = b"x" * 400_000
 
 
 def silent(node: Node, requests: bytes) -> socket.socket:
-    """A connection that asks and never reads."""
+    """Open a connection that sends requests and never reads."""
     made = socket.socket()
     made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     made.connect(("127.0.0.1", node.server.port))
@@ -42,10 +42,8 @@ async def store_value(node: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_answers_that_nobody_takes_are_bounded_and_make_room(
-    start: Start, fast_path: bool
-) -> None:
-    """RC-67. Before there was a bound, a hundred clients that did not read cost half a gigabyte."""
+async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path: bool) -> None:
+    """Without this limit, 100 clients that did not read used 500 MB (RC-67)."""
     bound = 4_000_000
     node = await start(fast_path=fast_path, pending_bytes_max=bound)
     await store_value(node)
@@ -60,7 +58,7 @@ async def test_answers_that_nobody_takes_are_bounded_and_make_room(
 
     await until(watched)
     assert most <= bound + 2 * len(VALUE), most
-    # Whoever reads is answered, in the end: the slowest were cut for it.
+    # A client that reads is eventually served, because the slowest ones are disconnected.
     answer = await node.wire("GET", "/v1/kv/big?raw")
     assert answer.status == 200
     assert answer.body == VALUE
@@ -70,10 +68,10 @@ async def test_answers_that_nobody_takes_are_bounded_and_make_room(
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_a_read_whose_answer_has_no_room_is_told_to_come_back(
+async def test_read_is_rejected_with_retry_after_when_response_buffers_are_full(
     start: Start, fast_path: bool
 ) -> None:
-    """500 with Retry-After under /v1, 429 on our own routes: never a broken answer."""
+    """The status is 500 under /v1 and 429 on kvnode's own routes. Responses are never truncated."""
     node = await start(fast_path=fast_path, pending_bytes_max=600_000)
     await store_value(node)
     node.server.gate.answer_bytes = 300_000
@@ -88,12 +86,12 @@ async def test_a_read_whose_answer_has_no_room_is_told_to_come_back(
 
 
 @pytest.mark.parametrize("patient", [False, True])
-async def test_a_head_that_drips_is_cut_in_the_full_shell_too(
+async def test_slow_headers_time_out_in_the_aiohttp_server(
     start: Start, monkeypatch: pytest.MonkeyPatch, patient: bool
 ) -> None:
-    """Aiohttp waits for ever, and ten thousand such clients are all the connections there are.
+    """By itself, aiohttp waits forever, so slow clients could use up all connections.
 
-    What still drips meanwhile resets nothing, or the client might never see the answer.
+    Further bytes must not trigger a connection reset, or the client might never see the response.
     """
     monkeypatch.setattr("kvnode.http.server.aiohttp_server.LINGER_S", 60.0 if patient else 0.1)
     node = await start(receive_timeout_s=0.3)
@@ -118,8 +116,8 @@ async def test_a_head_that_drips_is_cut_in_the_full_shell_too(
 
 
 @pytest.mark.slow
-async def test_a_kept_connection_may_idle_but_its_next_head_may_not_drip(start: Start) -> None:
-    """The time of a head counts from its first byte, not from the answer before it."""
+async def test_header_timeout_does_not_include_keep_alive_idle_time(start: Start) -> None:
+    """The header timeout starts at the request's first byte, not at the previous response."""
     node = await start(receive_timeout_s=0.4)
     reader, writer = await node.connect()
     for _ in range(2):
@@ -131,8 +129,8 @@ async def test_a_kept_connection_may_idle_but_its_next_head_may_not_drip(start: 
     assert (await asyncio.wait_for(reader.read(), 5)).startswith(b"HTTP/1.1 408 ")
 
 
-async def test_a_head_of_many_lines_is_refused_in_the_full_shell_too(start: Start) -> None:
-    """Each line may be long and there may be many: both together must not be megabytes."""
+async def test_oversized_headers_are_rejected_in_the_aiohttp_server(start: Start) -> None:
+    """The total size is limited, in addition to the length and number of lines."""
     node = await start(header_bytes_max=4000, url_bytes_max=1000)
     reader, writer = await node.connect()
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n")
@@ -142,7 +140,7 @@ async def test_a_head_of_many_lines_is_refused_in_the_full_shell_too(start: Star
 
 
 @pytest.mark.parametrize(("bound", "refused"), [(3, 3), (1000, 1000), (20_000, REFUSED_MAX)])
-def test_those_that_are_refused_have_little_room(bound: int, refused: int) -> None:
+def test_number_of_connections_awaiting_rejection_is_limited(bound: int, refused: int) -> None:
     gate = Gate(connections_max=bound, requests_max=1, bytes_max=1)
     gate.connections = bound
     assert gate.connection_refusal() is None
@@ -153,21 +151,21 @@ def test_those_that_are_refused_have_little_room(bound: int, refused: int) -> No
     assert gate.is_crowded
 
 
-async def test_connections_beyond_those_that_are_refused_are_cut(start: Start) -> None:
+async def test_connections_over_the_rejection_limit_are_closed_immediately(start: Start) -> None:
     node = await start(http_connections_max=2)
     crowd = [await node.connect() for _ in range(4)]
     await until(lambda: node.server.gate.connections == 4)
     reader, writer = await node.connect()
     with suppress(ConnectionError):
-        # Sooner than one that is to be told, and says nothing, is given up.
+        # This is shorter than the timeout for a silent connection that awaits its rejection.
         assert await asyncio.wait_for(reader.read(), 2) == b""
     writer.close()
     for _, kept in crowd:
         kept.close()
 
 
-async def test_probes_get_through_when_all_connections_are_taken(start: Start) -> None:
-    """A pod that is killed because it is busy makes the others busier."""
+async def test_probes_succeed_at_the_connection_limit(start: Start) -> None:
+    """Killing a pod because it is busy would increase the load on the others."""
     node = await start(http_connections_max=3)
     taken = [await node.connect() for _ in range(3)]
     await until(lambda: node.server.gate.connections >= 3)
@@ -178,12 +176,12 @@ async def test_probes_get_through_when_all_connections_are_taken(start: Start) -
         writer.write(get(path) + get("/v1/status/leader"))
         answer = await asyncio.wait_for(reader.read(), 5)
         assert answer.startswith(b"HTTP/1.1 200 "), answer
-        assert answer.count(b"HTTP/1.1 ") == 1, "one probe is let in, not a client behind it"
+        assert answer.count(b"HTTP/1.1 ") == 1, "only the probe may be served"
     for _, writer in taken:
         writer.close()
 
 
-async def test_probes_get_through_when_too_many_requests_are_in_progress(start: Start) -> None:
+async def test_probes_succeed_at_the_request_limit(start: Start) -> None:
     node = await start(requests_max=2)
     node.replica.held = []
     held = []

@@ -1,4 +1,4 @@
-"""Clients cannot use up the files that a node needs to go on (RC-8, RC-67)."""
+"""Clients cannot exhaust the file descriptors that a node needs (RC-8, RC-67)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.tls.conftest import Files
 
 
 @pytest.mark.parametrize("limit", [64, 256, 1024, 4096, 20_000, 1 << 20])
-def test_the_limit_is_never_all_for_others(limit: int) -> None:
+def test_part_of_the_file_limit_is_reserved_for_the_node(limit: int) -> None:
     bounds = file_bounds(limit)
     assert bounds.clients >= 1
     if limit >= 256:
@@ -27,12 +27,12 @@ def test_the_limit_is_never_all_for_others(limit: int) -> None:
 
 
 class Confined(Node):
-    """A node that may open few files."""
+    """A node with a low limit on open files."""
 
     def start(self) -> None:
         super().start()
         assert self.process is not None
-        # Long before Python has come to ask for more.
+        # This takes effect long before the new process tries to raise its limit.
         resource.prlimit(self.process.pid, resource.RLIMIT_NOFILE, (256, 400))
 
 
@@ -40,14 +40,14 @@ class Confined(Node):
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, secure: bool) -> None:
-    """256 idle connections were enough: the engine could not open its next file, and the node ended."""
+    """Regression test: 256 idle connections once left the engine unable to open a file."""
     if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 2000:
         pytest.skip("too few files for the test itself")
     ports = free_ports(2)
     flags = ["--bootstrap-expect", "1", "--write-buffer-bytes", "65536", "--log-entries-max", "100"]
     node = Confined("kvnode-0", tmp_path / "n", ports[0], ports[1], flags)
     tls = None
-    if secure:  # they do not even shake hands
+    if secure:  # The idle clients never start the TLS handshake.
         files = Files(tmp_path / "tls")
         files.issue()
         node.flags += [
@@ -68,7 +68,8 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
                 continue
         stored = 0
         for number in range(200):
-            stored += await made.put(node, f"k{number}", "x" * 2000)  # over a connection it kept
+            # Reuses an existing connection.
+            stored += await made.put(node, f"k{number}", "x" * 2000)
         assert node.is_running, made.tails()
         assert stored == 200, made.tails()
         for made_socket in crowd:

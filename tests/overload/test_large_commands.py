@@ -1,4 +1,4 @@
-"""One request whose work grows with the data: the leader stays, and health is answered meanwhile."""
+"""A request that touches many keys causes no election and does not block health probes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.overload.test_overload import watched
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
 
 OPS = 64
-"""Of one transaction, at most."""
+"""Maximum number of operations per transaction."""
 
 
 async def fill(made: Cluster, node: Node, prefix: str, count: int, **op: str) -> None:
@@ -43,7 +43,7 @@ async def ask(made: Cluster, node: Node, method: str, path: str, body: Any = Non
         return await answer.json()
 
 
-async def test_a_deleted_tree_of_100_000_keys_costs_nobody_his_office(tmp_path: Path) -> None:
+async def test_deleting_100_000_keys_causes_no_election(tmp_path: Path) -> None:
     async with cluster(tmp_path) as made:
         await made.ready()
         leader = await made.leader()
@@ -54,7 +54,9 @@ async def test_a_deleted_tree_of_100_000_keys_costs_nobody_his_office(tmp_path: 
         assert list(await made.dump(leader)) == ["after"]
 
 
-async def test_a_session_may_end_that_holds_thousands_of_keys(tmp_path: Path) -> None:
+async def test_destroying_a_session_with_thousands_of_locks_causes_no_election(
+    tmp_path: Path,
+) -> None:
     async with cluster(tmp_path) as made:
         await made.ready()
         leader = await made.leader()

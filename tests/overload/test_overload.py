@@ -1,7 +1,7 @@
-"""Far more than a cluster can do, and clients and peers that hold on to what they get (RC-67 to RC-69).
+"""Clusters under overload, and with slow clients and peers (RC-67 to RC-69).
 
-Laws: memory stays within a stated bound; what is refused was not stored and says so; what is acknowledged is
-there; the health routes answer throughout; the leader stays the leader; and seconds later all is as before.
+Memory stays within a limit, rejected writes are not stored, and acknowledged writes are. Health probes
+keep responding, the leader does not change, and the cluster recovers within seconds.
 """
 
 from __future__ import annotations
@@ -27,10 +27,11 @@ from tests.ports import free_ports
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
 
 RSS_MIB_MAX = 350
-"""For any node in any of these tests. It has about 70 at rest, 64 MiB each for bodies and for answers, 32 of
-log, and 64 of the engine's caches and buffers; the rest is the allocator's."""
+"""Memory limit per node, in MiB: about 70 at idle, 64 each for request and response bodies, 32 for the
+log, and 64 for the engine's caches and buffers. The rest is allocator overhead.
+"""
 HEALTH_S_MAX = 5.0
-"""On two cores that also run the clients. Kubernetes gives a probe a second and three tries."""
+"""Probe latency limit on two cores shared with the clients. Kubernetes allows three tries of 1 s."""
 
 
 def rss_mib(node: Node) -> int:
@@ -43,7 +44,7 @@ def rss_mib(node: Node) -> int:
 
 @dataclass
 class Watch:
-    """What a bystander saw: memory, health, and who led."""
+    """Monitors memory use, health probes and elections during a test."""
 
     made: Cluster
     bystander: Bystander
@@ -55,7 +56,7 @@ class Watch:
     terms: set[tuple[int, str]] = field(default_factory=set)
 
     async def look(self) -> None:
-        """Ask each node's probes once, over a connection of its own, as a kubelet does."""
+        """Probe each node over a new connection, as a kubelet does."""
         for node in self.made.nodes:
             self.rss[node.name] = max(self.rss.get(node.name, 0), rss_mib(node))
             for path in ("/health/live", "/health/ready"):
@@ -102,7 +103,7 @@ async def probe(node: Node, path: str) -> int:
 
 
 def elections(made: Cluster) -> int:
-    """How often anybody began to lead."""
+    """Return the number of elections won across all nodes."""
     return len(made.events("became_leader"))
 
 
@@ -123,7 +124,7 @@ async def watched(made: Cluster) -> AsyncIterator[Watch]:
 async def generate(
     directory: Path, targets: list[Node], **options: Any
 ) -> tuple[dict[str, Any], Any]:
-    """Run the generator; return its report and what became of each key."""
+    """Run the load generator, and return its report and the outcome for each key."""
     keys = directory / f"keys-{time.monotonic_ns()}"
     words = [f"--{name}={value}" for name, value in options.items()]
     process = await asyncio.create_subprocess_exec(
@@ -143,7 +144,7 @@ async def names(made: Cluster, node: Node, prefix: str) -> set[str]:
 
 
 async def back_to_normal(made: Cluster, seconds: float = 10.0) -> float:
-    """Seconds until every node takes a write within half a second, three times in a row."""
+    """Return the seconds until every node completes three consecutive writes in under 0.5 s each."""
     began = time.monotonic()
     row = 0
     while row < 3:
@@ -156,7 +157,7 @@ async def back_to_normal(made: Cluster, seconds: float = 10.0) -> float:
     return time.monotonic() - began
 
 
-async def test_ten_times_the_load_for_a_minute(tmp_path: Path) -> None:
+async def test_cluster_survives_tenfold_load_for_a_minute(tmp_path: Path) -> None:
     async with cluster(tmp_path) as made:
         await made.leader()
         await made.ready()
@@ -175,18 +176,18 @@ async def test_ten_times_the_load_for_a_minute(tmp_path: Path) -> None:
         assert counts["asked"] + counts.get("turned_away", 0) > 5 * rate * 60, "no overload"
         known = {"200", "404", "500+retry", "500", "turned_away", "asked", "unanswered"}
         assert set(counts) <= known | {"broken"}, counts
-        assert report["per_second"] > rate / 3, "it did less, not more"
+        assert report["per_second"] > rate / 3, "throughput collapsed"
         for node in made.nodes:
             stored = await names(made, node, "load")
             lost = set(acknowledged) - stored
             assert not lost, f"{len(lost)} acknowledged writes are not on {node.name}"
             wrong = set(refused) & stored
-            assert not wrong, f"{len(wrong)} refused writes were stored"
+            assert not wrong, f"{len(wrong)} rejected writes were stored"
             assert stored <= set(acknowledged) | set(unknown)
 
 
-async def test_idle_silent_and_dripping_clients_cost_little_and_end(tmp_path: Path) -> None:
-    """2,000 idle connections, 300 that drip a head, 200 that never read: all at once, at one node."""
+async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Path) -> None:
+    """One node gets 2,000 idle connections, 300 with slow headers and 200 that never read."""
     async with cluster(tmp_path) as made:
         leader = await made.leader()
         await made.ready()
@@ -210,13 +211,13 @@ async def test_idle_silent_and_dripping_clients_cost_little_and_end(tmp_path: Pa
         print(
             json.dumps({"at_rest_mib": at_rest, "writes": done, "dripping": dripping, "idle": idle})
         )
-        assert dripping == 0, "a head may take 30 s, in either shell"
+        assert dripping == 0, "slow headers must time out after 30 s"
         assert idle == 2000, "an idle connection may stay for two minutes"
         await back_to_normal(made)
 
 
 class Crowd:
-    """Connections that do nothing good."""
+    """A set of idle, slow-sending and non-reading connections."""
 
     def __init__(self, node: Node) -> None:
         self._address = (node.host, node.http_port)
@@ -257,7 +258,7 @@ class Crowd:
                 continue
 
     def alive(self, sockets: list[socket.socket]) -> int:
-        """How many the node has not closed."""
+        """Return how many of the sockets the node has not closed."""
         count = 0
         for made in sockets:
             try:
@@ -275,7 +276,7 @@ class Crowd:
 
 
 class Throttle:
-    """A proxy in front of a peer port; throttled, it takes one byte a second from whoever dials."""
+    """A proxy for a peer port that can throttle inbound traffic to one byte per second."""
 
     def __init__(self, port: int, target: int) -> None:
         self.port = port
@@ -340,7 +341,7 @@ class Throttle:
 async def cluster_behind_throttles(
     directory: Path,
 ) -> AsyncIterator[tuple[Cluster, list[Throttle]]]:
-    """Three nodes that reach each other through proxies only."""
+    """Start three nodes that reach each other only through proxies."""
     ports = free_ports(9)
     throttles = [Throttle(ports[6 + n], ports[3 + n]) for n in range(3)]
     for throttle in throttles:
@@ -365,8 +366,8 @@ async def cluster_behind_throttles(
             await throttle.close()
 
 
-async def test_a_follower_that_reads_one_byte_a_second_holds_nobody_up(tmp_path: Path) -> None:
-    """RC-68: it costs constant memory and is never waited for; when it reads again it catches up."""
+async def test_slow_follower_does_not_block_writes(tmp_path: Path) -> None:
+    """A slow follower costs constant memory, and catches up when it recovers (RC-68)."""
     with Bystander(tmp_path) as bystander:
         async with cluster_behind_throttles(tmp_path) as (made, throttles):
             leader = await made.leader()
@@ -415,8 +416,8 @@ async def test_a_follower_that_reads_one_byte_a_second_holds_nobody_up(tmp_path:
             assert set(acknowledged) <= stored
 
 
-async def test_a_leader_without_followers_refuses_before_it_fills_up(tmp_path: Path) -> None:
-    """What cannot be committed is bounded in bytes; "nothing was stored" can be trusted."""
+async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path: Path) -> None:
+    """Uncommitted entries are limited in bytes, and "nothing was stored" is always true."""
     flags = [
         "--uncommitted-bytes-max",
         "1048576",
@@ -445,16 +446,18 @@ async def test_a_leader_without_followers_refuses_before_it_fills_up(tmp_path: P
             outcomes[kind] = outcomes.get(kind, 0) + 1
         print(json.dumps({"outcomes": outcomes, "leader_mib": [at_rest, most]}))
         assert health == 200
-        assert not any(status == 200 for _, status, _ in answers), "a write without a majority"
+        assert not any(status == 200 for _, status, _ in answers), (
+            "a write succeeded without a quorum"
+        )
         assert all(status == 500 for _, status, _ in answers)
-        assert sum(retry for _, _, retry in answers) > 100, "most were refused at once"
+        assert sum(retry for _, _, retry in answers) > 100, "too few immediate rejections"
         assert most < at_rest + 200
         await made.leader()
         await back_to_normal(made, 20.0)
         for node in made.nodes:
             stored = await names(made, node, "burst")
             wrong = {key for key, _, retry in answers if retry} & stored
-            assert not wrong, f"{len(wrong)} writes were stored although they were refused"
+            assert not wrong, f"{len(wrong)} writes were stored although they were rejected"
 
 
 async def burst(made: Cluster, node: Node, number: int) -> tuple[str, int, bool]:

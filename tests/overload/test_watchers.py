@@ -1,4 +1,4 @@
-"""Two thousand clients that follow one prefix, while it changes fifty times a second."""
+"""2,000 clients watch one prefix that changes 50 times per second."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ WRITES = 500
 A_SECOND = 50
 
 
-async def test_thousands_of_watchers_disturb_nobody_and_miss_nothing(tmp_path: Path) -> None:
+async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_cluster(
+    tmp_path: Path,
+) -> None:
     async with cluster(tmp_path) as made:
         await made.ready()
         leader = await made.leader()
@@ -49,7 +51,7 @@ async def test_thousands_of_watchers_disturb_nobody_and_miss_nothing(tmp_path: P
                 process.kill()
         report = json.loads(out)
         print(report)
-        assert set(report["counts"]) == {"200", "fell"}, "each answer is a list, with its index"
+        assert set(report["counts"]) == {"200", "fell"}, "expected only 200 responses"
         assert report["counts"]["fell"] == 0
-        assert report["indexes"] == [newest], "everybody has seen the last change"
+        assert report["indexes"] == [newest], "a watcher missed the last change"
         assert report["different"] == 1

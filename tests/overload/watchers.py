@@ -1,8 +1,8 @@
-"""Many clients that follow one prefix, in a process of their own: each asks again at once after an answer.
+"""A load generator of many clients that watch one prefix with back-to-back blocking queries.
 
-Bounded in count and time; a line with an index ends it as soon as everybody has seen that. Prints one JSON
-object: how often they were answered, what went wrong, and whether an index fell. Run as
-``python -m tests.overload.watchers``.
+The number of clients and the duration are limited. After reading an index from stdin, it exits once
+every client has seen that index. It prints one JSON object with the counts of responses, errors and
+index decreases. Run it as ``python -m tests.overload.watchers``.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _INDEX = re.compile(rb"\r\nX-Consul-Index: (\d+)", re.IGNORECASE)
 
 
 class Watcher(asyncio.Protocol):
-    """One connection with one blocking query."""
+    """A connection that runs one blocking query at a time."""
 
     def __init__(self, path: str, counts: Counter[str]) -> None:
         self.index = 1
         self.last = b""
-        """The newest answer."""
+        """The latest response."""
         self._path = path
         self._counts = counts
         self._buffer = bytearray()
@@ -101,7 +101,9 @@ async def run(options: argparse.Namespace) -> dict[str, object]:
 def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--target", required=True)
-    parser.add_argument("--path", required=True, help="with a query; index and wait are added")
+    parser.add_argument(
+        "--path", required=True, help="path with a query string; index and wait are added"
+    )
     parser.add_argument("--count", type=int, required=True)
     parser.add_argument("--seconds", type=float, required=True)
     options = parser.parse_args()

@@ -1,17 +1,17 @@
-"""What the other Python Rafts were seen to get wrong, each told here as a short story of whole nodes.
+"""Regression tests for bugs observed in other Python Raft implementations, run on whole nodes.
 
-The deep tests of each law stand beside the code, as listed; a test below makes sure that they exist.
+Each bug is listed with the more detailed tests that cover it. A test below checks that they exist.
 
-- a crash between a snapshot's rename and the cut of the log leaves a gap (PySyncObj)
+- a crash between a snapshot's rename and log compaction leaves a gap (PySyncObj)
     tests/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_installation_is_recovered
     tests/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_recovery_is_recovered
     tests/replica/state/test_recovery.py::test_crash_between_any_two_disk_operations_is_recovered
-    tests/corruption/test_compaction_crashes.py::test_a_power_cut_at_any_step_leaves_a_log_and_a_store_that_meet
+    tests/corruption/test_compaction_crashes.py::test_power_loss_at_any_step_leaves_no_gap_between_store_and_log
     tests/disk/test_journal_crashes.py::test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found
 - after a full restart nothing is committed any more (raftos)
     tests/chaos/test_kill.py::test_acknowledged_writes_survive_sigkill_of_all_nodes
     tests/raft/test_paper.py::test_5_3_a_commit_covers_all_preceding_entries_of_earlier_leaders
-- a duplicate, late or empty AppendEntries cuts off good entries (raftos)
+- a duplicate, late or empty AppendEntries truncates valid entries (raftos)
     tests/raft/test_log.py::test_log_is_truncated_only_at_a_conflict
     tests/raft/test_paper.py::test_5_5_requests_are_idempotent
     tests/raft/scripts/append_never_truncates.txt
@@ -20,10 +20,10 @@ The deep tests of each law stand beside the code, as listed; a test below makes 
     tests/raft/test_election.py::test_one_vote_per_term_is_granted_idempotently
     tests/disk/test_hard_state.py::test_term_never_decreases_and_vote_never_changes
     tests/replica/test_replica.py::test_vote_is_sent_only_after_it_is_durable
-- an old leader with a longer log breaks the new one, or stays apart (raftos)
+- an old leader with a longer log breaks the new one, or never rejoins (raftos)
     tests/raft/test_paper.py::test_5_3_figure_7_each_follower_converges_to_the_leaders_log
     tests/raft/scripts/leader_rolled_back.txt
-- a write's future is resolved by another entry of its index, or never (raftos, PySyncObj)
+- a write's future is resolved by another entry at its index, or never (raftos, PySyncObj)
     tests/replica/requests/test_pending.py::test_write_whose_index_is_reused_has_an_unknown_outcome
     tests/replica/requests/test_pending.py::test_write_has_no_effect_if_another_entry_commits_at_its_index
     tests/replica/requests/test_pending.py::test_shutdown_fails_requests_in_every_stage
@@ -33,11 +33,11 @@ The deep tests of each law stand beside the code, as listed; a test below makes 
 - a value too large for the wire hangs every later write (raftos)
     tests/conformance/test_bad_input.py::test_a_600_kib_value_is_413_on_both_routes
     tests/replica/requests/test_forwarding.py::test_invalid_write_is_rejected_without_affecting_its_batch
-- a leader that is cut off goes on answering reads (PySyncObj)
+- a leader in a minority partition keeps serving reads (PySyncObj)
     tests/raft/test_read_index.py::test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it
     tests/raft/test_paper.py::test_6_2_a_leader_without_a_quorum_steps_down
     tests/raft/scripts/read_old_leader.txt
-- whoever comes back with a higher term deposes a good leader (raftos, PySyncObj)
+- a node that rejoins with a higher term deposes a healthy leader (raftos, PySyncObj)
     tests/raft/test_paper.py::test_9_6_pre_vote_a_partitioned_server_does_not_depose_the_leader
     tests/chaos/test_identity.py::test_an_old_volume_of_a_removed_member_comes_back_as_a_new_incarnation
 """
@@ -63,8 +63,8 @@ from tests.replica.harness import Answers, Cluster, Machine
 ROOT = Path(__file__).parent.parent.parent
 
 
-def test_what_the_list_names_exists() -> None:
-    """A pointer to a test that was renamed would be a promise that nobody keeps."""
+def test_listed_tests_exist() -> None:
+    """The module docstring must not refer to renamed or deleted tests."""
     assert __doc__ is not None
     found = re.findall(r"(tests/[\w/]+\.(?:py|txt))(?:::(\w+))?", __doc__)
     assert len(found) > 25
@@ -74,7 +74,7 @@ def test_what_the_list_names_exists() -> None:
         if not (ROOT / path).exists() or (name and f"def {name}(" not in (ROOT / path).read_text())
     ]
     assert missing == []
-    assert __doc__.count("\n- ") == 10, "there are ten"
+    assert __doc__.count("\n- ") == 10, "expected ten listed bugs"
 
 
 def founded(count: int, **settings: object) -> Cluster:
@@ -108,8 +108,8 @@ def converged(cluster: Cluster, *keys: bytes) -> bool:
 
 
 @pytest.mark.parametrize("steps", range(1, 12))
-def test_a_crash_between_a_snapshot_and_the_cut_of_the_log_leaves_no_gap(steps: int) -> None:
-    """The snapshot's file is the commit point: what a crash leaves of the rest is done at the start."""
+def test_crash_between_snapshot_and_log_reset_leaves_no_gap(steps: int) -> None:
+    """The snapshot file is the commit point, and recovery completes the remaining steps."""
     cluster = founded(3, log_entries_max=8)
     late = cluster.machines[2]
     cluster.isolate(late)
@@ -139,8 +139,8 @@ def test_a_crash_between_a_snapshot_and_the_cut_of_the_log_leaves_no_gap(steps: 
 # -- restarts ------------------------------------------------------------------------------------------
 
 
-def test_after_a_full_restart_old_writes_are_there_and_new_ones_commit() -> None:
-    """Raftos stops at any entry of an older term; here the new leader's own entry commits them (RC-22)."""
+def test_full_restart_keeps_old_writes_and_commits_new_ones() -> None:
+    """The new leader's no-op commits entries of older terms, at which raftos gets stuck (RC-22)."""
     cluster = founded(3)
     written(cluster, cluster.machines[0], b"before")
     unfinished = cluster.machines[0].write(b"unfinished")
@@ -154,8 +154,8 @@ def test_after_a_full_restart_old_writes_are_there_and_new_ones_commit() -> None
     cluster.until(lambda: converged(cluster, b"before", b"after"))
 
 
-def test_one_vote_per_term_also_when_killed_right_after_it() -> None:
-    """RC-2: whatever was said before the crash binds the node after it."""
+def test_node_votes_once_per_term_even_if_killed_after_voting() -> None:
+    """A vote sent before a crash still binds the node after it restarts (RC-2)."""
     cluster = founded(3)
     rng = random.Random(4)
     votes: dict[tuple[str, Term], set[NodeId]] = {}
@@ -171,18 +171,18 @@ def test_one_vote_per_term_also_when_killed_right_after_it() -> None:
         victim.start()
         core = victim.replica.raft._core
         assert HardState(core.term, core.vote) == before
-    assert len(votes) > 3, "there were elections"
+    assert len(votes) > 3, "too few elections"
     assert all(len(given) == 1 for given in votes.values()), votes
 
 
-def test_who_comes_back_does_not_raise_the_term() -> None:
-    """Pre-vote (thesis §9.6): neither the cut-off node nor the restarted one deposes anybody."""
+def test_rejoining_node_does_not_raise_the_term() -> None:
+    """With pre-vote (thesis §9.6), neither a partitioned nor a restarted node deposes the leader."""
     cluster = founded(3)
     apart = cluster.machines[2]
     term = cluster.machines[0].replica.raft.term
     cluster.isolate(apart)
     cluster.run(60.0)
-    assert apart.replica.raft.term == term, "it campaigned for real"
+    assert apart.replica.raft.term == term, "the partitioned node started an election"
     cluster.network.heal()
     written(cluster, cluster.machines[0], b"a")
     apart.kill()
@@ -197,8 +197,8 @@ def test_who_comes_back_does_not_raise_the_term() -> None:
 # -- appends -------------------------------------------------------------------------------------------
 
 
-def test_doubled_late_and_empty_appends_never_cut_anything_off() -> None:
-    """RC-23, RC-27: every request ever sent, again, in any order, and the empty ones with them."""
+def test_duplicate_late_and_empty_appends_never_truncate_the_log() -> None:
+    """Replays every request in random order, together with empty ones (RC-23, RC-27)."""
     cluster = founded(3)
     sent: list[AppendEntries] = []
     first = cluster.machines[0]
@@ -229,11 +229,11 @@ def test_doubled_late_and_empty_appends_never_cut_anything_off() -> None:
     cluster.run(1.0)
     assert [log.term_at(Index(i)) for i in range(1, len(before) + 1)] == before
     assert log.commit_index >= committed
-    assert len(follower.entries) >= len(before), "not on the disk either"
+    assert len(follower.entries) >= len(before), "the log on disk was truncated"
 
 
-def test_an_old_leader_with_a_longer_log_comes_back_and_follows() -> None:
-    """Its uncommitted tail is longer than the new leader's log: it is cut."""
+def test_old_leader_with_a_longer_log_rejoins_as_a_follower() -> None:
+    """The old leader's uncommitted tail is truncated, although its log is longer."""
     cluster = founded(3)
     old = cluster.machines[0]
     written(cluster, old, b"shared")
@@ -249,11 +249,11 @@ def test_an_old_leader_with_a_longer_log_comes_back_and_follows() -> None:
     cluster.until(lambda: all(answer.calls for answer in lost))
     assert old.replica.raft.log.last == new.replica.raft.log.last
     assert all(old.replica.store.get(b"lost%d" % number) is None for number in range(50))
-    assert all(answer.error is not None for answer in lost), "nobody was told that it is stored"
+    assert all(answer.error is not None for answer in lost), "a lost write was acknowledged"
 
 
-def test_a_write_is_answered_once_and_never_by_another_entry_of_its_index() -> None:
-    """Same index, other term: the one who waits for the first must not hear of the second's success."""
+def test_write_completes_once_and_never_with_another_entrys_result() -> None:
+    """A write must not succeed because an entry of another term commits at the same index."""
     cluster = founded(3)
     old = cluster.machines[0]
     cluster.isolate(old)
@@ -266,9 +266,9 @@ def test_a_write_is_answered_once_and_never_by_another_entry_of_its_index() -> N
         written(cluster, new, b"other")
     cluster.network.heal()
     cluster.until(lambda: mine.calls)
-    assert isinstance(mine.error, LeadershipLost), "the entry at its index is somebody else's"
+    assert isinstance(mine.error, LeadershipLost), "another entry committed at its index"
     assert mine.effect == "no"
-    cluster.run(5.0)  # ``Answers`` complains about a second call
+    cluster.run(5.0)  # ``Answers`` fails on a second call.
     assert old.replica.store.get(b"mine") is None
 
 
@@ -278,7 +278,7 @@ def test_a_write_is_answered_once_and_never_by_another_entry_of_its_index() -> N
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "lost", "goes_on"), [(2, 1, False), (4, 1, True), (4, 2, False),
                                                         (6, 2, True), (6, 3, False)])  # fmt: skip
-def test_half_is_no_majority(count: int, lost: int, goes_on: bool) -> None:
+def test_half_of_the_voters_is_not_a_majority(count: int, lost: int, goes_on: bool) -> None:
     """Raftos commits with two of four, on both sides of a partition."""
     cluster = founded(count)
     written(cluster, cluster.machines[0], b"before")
@@ -289,7 +289,7 @@ def test_half_is_no_majority(count: int, lost: int, goes_on: bool) -> None:
     assert answer.calls == 1
     assert (answer.error is None) == goes_on
     if not goes_on:
-        assert cluster.leader() is None, "a leader of half of them"
+        assert cluster.leader() is None, "a leader exists without a majority"
         for machine in cluster.machines[: count - lost]:
             assert machine.replica.store.get(b"after") is None
 
@@ -297,8 +297,8 @@ def test_half_is_no_majority(count: int, lost: int, goes_on: bool) -> None:
 # -- sizes and reads -----------------------------------------------------------------------------------
 
 
-def test_an_oversized_value_is_refused_before_the_log() -> None:
-    """At the door, and once more where a follower forwards: one too large for a frame hangs nobody."""
+def test_oversized_value_is_rejected_before_it_is_logged() -> None:
+    """The size is checked on receipt and on forwarding, so an oversized value blocks no writes."""
     settings = HttpSettings(node_name="n", value_bytes_max=1000)
     body = b"x" * (1 << 20)
     with pytest.raises(RemoteProtocolError):
@@ -314,12 +314,12 @@ def test_an_oversized_value_is_refused_before_the_log() -> None:
     follower.replica.write(KvSet(b"k", too_large), answer)
     cluster.until(lambda: answer.calls)
     assert answer.error is not None
-    assert cluster.machines[0].replica.raft.log.last_index == last, "nothing was appended"
+    assert cluster.machines[0].replica.raft.log.last_index == last, "an entry was appended"
     written(cluster, follower, b"small")
 
 
-def test_a_leader_that_is_cut_off_refuses_linearizable_reads() -> None:
-    """PySyncObj answered stale values for half a minute. Here nobody confirms the round (RC-30)."""
+def test_partitioned_leader_rejects_linearizable_reads() -> None:
+    """No quorum confirms the read round (RC-30). PySyncObj served stale values for 30 s."""
     cluster = founded(3, leader_wait_s=3.0)
     old = cluster.machines[0]
     written(cluster, old, b"k")

@@ -1,4 +1,4 @@
-"""Deliberate bugs in how long work is applied, see ``mutants``."""
+"""Planted bugs in applying long commands and restores (see ``mutants``)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _real_resume = Applier.resume
 
 
 def _all_at_once(applier: Applier) -> None:
-    """A turn's share is whatever there is."""
+    """Apply everything in one event-loop iteration, ignoring the time budget."""
     object.__setattr__(applier._node.settings, "apply_steps_max", 1 << 60)
     _real_resume(applier)
 
@@ -48,7 +48,7 @@ _real_finish = Restorer.finish
 def _restores_in_the_loop(
     restorer: Restorer, index: int, command: RestoreFinish, done: Done[Rebuilt]
 ) -> None:
-    """No thread builds the new state: everybody waits for it."""
+    """Build the restored state on the event loop instead of in the worker thread."""
     node = restorer._node
 
     def submit(job: Callable[[], Any], done: Done[Any]) -> None:
@@ -71,11 +71,11 @@ def _keeps_every_node(_get: object, _node: str) -> bool:
 
 
 def _leaves_old_indexes(_merge: CatalogMerge, _index: int) -> None:
-    """No index of the catalog is set to that of the restore."""
+    """Leave the catalog's indexes unchanged by a restore."""
 
 
 def _notices_nothing(_prepared: PreparedEntry, _overlay: Collection[bytes]) -> bool:
-    """What was prepared is taken for the present state."""
+    """Use a precomputed result without checking whether it is stale."""
     return True
 
 

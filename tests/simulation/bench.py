@@ -1,12 +1,10 @@
-"""What a workload stands on: clients and their requests, the oracle, and what is known from outside.
+"""Simulated clients, the oracle, and the cluster-wide view that workloads use.
 
-A *request* travels to a node and is lost if its process ends first; one that arrived must be answered
-once, as long as that process lives. A client gives up after a while; then it is told ``GaveUp``, whose
-outcome is unknown.
+A request is lost if the target process exits first. Otherwise it must get exactly one response. A
+client that times out receives ``GaveUp``, and the outcome of its request is unknown.
 
-The *oracle* is a store of its own. It is given every committed entry once, in order, at the moment at
-which the first node commits it: its state is what the log says, whatever the nodes make of it. Every
-answer to a write is compared with the oracle's result at that index, and every node's digest with its.
+The oracle is a separate reference store. It applies each entry once, in order, when the first node
+commits it. Every write response and every node's digest is compared with the oracle at the same index.
 """
 
 from __future__ import annotations
@@ -43,24 +41,24 @@ CommitListener = Callable[[int, Command, Value], None]
 
 
 class GaveUp(NotNow):
-    """The client waits no longer."""
+    """The client timed out or lost its connection."""
 
     took_effect: TookEffect = "unknown"
 
 
 @dataclass
 class Client:
-    """Does one thing after the other."""
+    """A simulated client that sends one request at a time."""
 
     name: str
     rng: random.Random
     again: Callable[[], None]
-    """Called a while after each answer."""
+    """Starts the next operation. Called after the think time that follows each response."""
     think_s: float
 
 
 class Bench:
-    """One seed's clients, and what workloads may know."""
+    """The test harness for one seed, shared by all workloads."""
 
     def __init__(
         self,
@@ -80,47 +78,47 @@ class Bench:
         self.invariants = invariants
         self.recorder = Recorder()
         self.winding_down = False
-        """Clients begin nothing new."""
+        """Whether clients have stopped starting new operations."""
         self.asked = 0
-        """Requests so far, of all workloads."""
+        """Number of requests sent by all workloads."""
         self.clock_steps: list[tuple[float, str]] = []
-        """When a clock jumped ahead, and whose."""
+        """True time and node name of each forward clock jump."""
         self.on_committed: list[CommitListener] = []
         self.on_membership: list[Callable[[Membership], None]] = []
         self.oracle = Store(MemoryEngineFactory().open_current())
         self._results: dict[int, Value] = {}
-        """By index: what the oracle answered."""
+        """The oracle's result for each index."""
         self._answers: list[tuple[int, Value, str]] = []
-        """Given to clients, and not compared yet."""
+        """Write responses that have not been compared with the oracle yet."""
         self._unanswered: dict[int, tuple[SimNode, int, str, Done[Any]]] = {}
         self._numbers = 0
         self._last_number: int | None = None
         self._failure: Exception | None = None
         invariants.on_committed = self._committed
 
-    # -- what is known ------------------------------------------------------------------------
+    # -- cluster state ------------------------------------------------------------------------
 
     @property
     def now(self) -> float:
-        """True time, seconds."""
+        """True time in seconds."""
         return self.world.now
 
     def up(self) -> list[SimNode]:
-        """Machines with a running process, maybe a paused one."""
+        """Return the nodes that have a running or paused process."""
         return [node for node in self.nodes if node.is_up]
 
     @property
     def clock_rate_max(self) -> float:
-        """No clock runs faster than this; jumps come on top (``steps_since``)."""
+        """Upper limit of the clock rate, excluding jumps (see ``steps_since``)."""
         return 1.0 + max(0.1, self.swarm.clock_spread)
 
     @property
     def clock_rate_min(self) -> float:
-        """No clock runs slower."""
+        """Lower limit of the clock rate."""
         return 1.0 - max(0.1, self.swarm.clock_spread)
 
     def steps_since(self, when: float) -> int:
-        """How many times some clock has jumped ahead since then."""
+        """Return the number of forward clock jumps on any node since ``when``."""
         return sum(1 for at, _ in self.clock_steps if at >= when)
 
     def _committed(self, entry: Entry) -> None:
@@ -136,7 +134,7 @@ class Bench:
                 listener(entry.index, command, result.value)
         elif entry.kind == EntryKind.MEMBERSHIP:
             membership = self.invariants.membership
-            assert membership is not None, "it was noted before"
+            assert membership is not None, "the invariant checker records it first"
             for told in self.on_membership:
                 told(membership)
 
@@ -149,18 +147,18 @@ class Bench:
         return Result(True, self.oracle.data_index)
 
     def _after_event(self) -> None:
-        """What a client noticed inside of a node's code is raised here, where nothing catches it.
+        """Compare write responses with the oracle, and re-raise failures from client callbacks.
 
-        Every answer to a write is what the log says.
+        This runs outside the node's code, which would otherwise catch the exception.
         """
         if self._failure is not None:
             raise self._failure
         for index, value, text in self._answers:
             if index not in self._results:
-                raise Violation(f"{text} was answered at {index}, which nobody committed")
+                raise Violation(f"{text} returned uncommitted index {index}")
             if value != self._results[index]:
                 raise Violation(
-                    f"{text} was answered {value} at {index}, the log says {self._results[index]}"
+                    f"{text} returned {value} at {index}, expected {self._results[index]}"
                 )
         self._answers.clear()
 
@@ -176,15 +174,15 @@ class Bench:
         *,
         timeout_s: float = 5.0,
     ) -> None:
-        """Send one request; the client goes on after its answer.
+        """Send one request, and schedule the client's next operation after the response.
 
         Args:
-            client: Who asks.
-            node: Whom.
-            text: For the story.
-            send: Runs in the node's process, and must see to it that its ``done`` is called once.
-            answered: Called once: with a value, or with an error (``GaveUp``: no answer came).
-            timeout_s: After so long the client gives up.
+            client: The sender.
+            node: The target node.
+            text: Description for the trace.
+            send: Runs in the node's process and must call its ``done`` argument exactly once.
+            answered: Called once with a value or an error (``GaveUp`` if there was no response).
+            timeout_s: Client timeout.
         """
         self.asked += 1
         self.trace(f"{client.name} asks {node.name} {text}")
@@ -198,20 +196,21 @@ class Bench:
             self.trace(f"{client.name} {text} -> {error if error is not None else value!r}")
             try:
                 answered(value, error)
-            except Exception as failure:  # noqa: BLE001  # raised again outside of the node's code
+            except Exception as failure:  # noqa: BLE001  # re-raised outside the node's code
                 self._failure = self._failure or failure
                 self.world.after_event = self._after_event
             if not self.winding_down:
                 self.world.after(self._pause(client), client.again)
 
-        # From now on, not only from its arrival: what is on its way when the clients stop is waited for.
+        # Register the request before it arrives, so that the final drain also waits for requests in
+        # transit.
         self._numbers += 1
         number = self._numbers
         self._unanswered[number] = (node, node.life, text, finish)
 
         def done(value: T | None, error: KvnodeError | None) -> None:
             if self._unanswered.pop(number, None) is None:
-                raise Violation(f"{node.name} answered twice: {text}")
+                raise Violation(f"{node.name} responded twice: {text}")
             finish(value, error)
 
         def arrive() -> None:
@@ -222,14 +221,14 @@ class Bench:
         self.world.after(timeout_s, finish, None, GaveUp("the client waits no longer"))
 
     def _pause(self, client: Client) -> float:
-        """How long a client thinks; longer when all of them are ahead of the seed's measure of work."""
+        """Return the think time, which is longer when clients are ahead of the seed's operation rate."""
         pause = client.think_s * client.rng.uniform(0.5, 1.5)
         if self.asked > self.swarm.operations * self.now / self.swarm.seconds:
             pause += client.rng.uniform(0.0, 1.0)
         return pause
 
     def process_ended(self, node: SimNode) -> None:
-        """A process was killed: its clients' connections are reset."""
+        """Reset the client connections of a killed process."""
         for at, life, _, finish in self._unanswered.values():
             if at is node and life == node.life:
                 self.world.after(0.01, finish, None, GaveUp("the connection was reset"))
@@ -242,11 +241,11 @@ class Bench:
         answered: Answered[Result],
         text: str = "",
     ) -> None:
-        """Ask for a write."""
+        """Send a write, and check its result against the oracle."""
         text = text or repr(command)
 
         def checked(result: Result | None, error: KvnodeError | None) -> None:
-            if result is not None and not _was_refused_outside(command, result.value):
+            if result is not None and not _was_rejected_outside_log(command, result.value):
                 self._answers.append((result.index, result.value, text))
                 self.world.after_event = self._after_event
             answered(result, error)
@@ -265,13 +264,14 @@ class Bench:
         answered: Answered[T],
         consistency: Consistency = Consistency.DEFAULT,
     ) -> None:
-        """Ask for a read; ``look`` runs at the moment at which the store may be read."""
+        """Send a read. ``look`` runs as soon as the consistency mode allows reading the store."""
 
         def send(replica: Replica, done: Done[T]) -> None:
             def may_read(view: ReadView | None, error: KvnodeError | None) -> None:
                 done(None if view is None else look(replica.store), error)
 
-            # As over HTTP, where only the first request of a turn is answered at once.
+            # Mimic the HTTP server, which serves only the first read of an event-loop iteration
+            # immediately.
             if self._numbers % 2 and replica.read_now(consistency) is not None:
                 replica.scheduler.call_soon(done, look(replica.store), None)
             else:
@@ -280,7 +280,7 @@ class Bench:
         self.ask(client, node, text, send, answered)
 
     def unanswered(self) -> list[str]:
-        """Requests at processes that still live, without an answer, from before the clients stopped."""
+        """Return the pending requests at live processes that were sent before the clients stopped."""
         if self._last_number is None:
             self._last_number = self._numbers
         self._unanswered = {
@@ -297,17 +297,17 @@ class Bench:
     # -- time ---------------------------------------------------------------------------------
 
     def in_process(self, node: SimNode, delay: float, work: Callable[[], object]) -> None:
-        """Call within a node's process, unless it ends first."""
+        """Schedule a call in a node's process. The call is dropped if the process exits first."""
         clock: NodeClock | None = node.clock
         self.world.after(delay, work, clock=clock)
 
     def later(self, delay: float, work: Callable[..., object], *args: Any) -> None:
-        """Call outside of all processes."""
+        """Schedule a call that belongs to no process."""
         self.world.after(delay, partial(work, *args))
 
 
-def _was_refused_outside(command: Command, value: Value) -> bool:
-    """Whether the answer may come from the leader's clock instead of the log: a lock-delay ran."""
+def _was_rejected_outside_log(command: Command, value: Value) -> bool:
+    """Return whether the leader may have rejected the command for a lock-delay without logging it."""
     if isinstance(value, TxnOutcome):
         return any(error.reason == TxnErrorReason.LOCK_DELAY for error in value.errors)
     return isinstance(command, KvLock) and value is False

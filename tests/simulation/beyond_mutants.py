@@ -1,4 +1,4 @@
-"""Deliberate bugs in what Consul cannot do: keys that expire, writes done once, prefixes that move."""
+"""Planted bugs in kvnode's extensions: key TTLs, idempotent writes and prefix moves."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.simulation.mutant import Mutant, replacing
 
 
 def _goes_on(self: KeyTimers) -> None:
-    """A new leader counts what it counted when it led before."""
+    """Let a new leader keep the deadlines from its previous term."""
     self._walked = b""
 
 
@@ -35,14 +35,14 @@ _real_set = KeyTimers._set
 
 
 def _forgets_the_renewal(self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
-    """The first deadline of a key holds, whatever comes later."""
+    """Keep a key's first deadline even after the key is renewed."""
     self._since[key] = since
     if key not in self._deadlines or self._deadlines.is_taken(key):
         _real_set(self, key, since, ttl_ns)
 
 
 def _deletes_whatever(batch: Batch, index: int, command: KvExpire) -> Result:
-    """What was written since is deleted as well."""
+    """Expire a key even if it has been rewritten since."""
     gone = 0
     for key, _ in command.keys:
         old = batch.get(KV + key)

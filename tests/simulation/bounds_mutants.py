@@ -1,4 +1,4 @@
-"""Deliberate bugs in what one node may send to another."""
+"""Planted bugs in the size limits of peer messages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.simulation.swarm import ABSENCE
 
 @contextmanager
 def _by_bytes_only() -> Iterator[None]:
-    """As in release 0.1.0: a leader cuts by bytes and a follower refuses by number, again and again."""
+    """Reproduce a 0.1.0 bug: the leader limits batches by bytes, but followers reject them by count."""
     real = replication._send_append
 
     def send_append(core: Core, node: Any, progress: Progress) -> bool:

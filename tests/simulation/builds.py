@@ -1,9 +1,9 @@
-"""The versions that a simulated machine can run: today's, and the released one from its own source.
+"""The builds that a simulated node can run: the working tree and the last release.
 
-The released source is imported a second time, under a name of its own, so that both drivers live in one
-process. What lies between a driver and the simulator is shared (``SEAMS``): the ports, the errors, and the
-core's values. Everything else of an old life is old: core, log, store, formation, codecs. Commands and
-results cross as bytes, through both versions' codecs, as they do between real nodes.
+The released source is imported under a different package name, so that both builds can run in one
+process. They share only the modules in ``SEAMS``: the ports, the errors and the Raft value types. A
+node on the released build uses that build's Raft core, log, store, formation and codecs. Commands and
+results pass through both builds' codecs as bytes, as they do between real nodes.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from tests.upgrades.released import tree
 
 RELEASED = "kvnode_released"
 SEAMS = ("errors", "ports", "raft.types", "raft.messages")
-"""Modules that both versions share: they may only grow."""
+"""Modules that both builds share. Changes to them must be backward compatible."""
 
 _IMPORT = re.compile(rb"^(\s*(?:from|import) )kvnode\b", re.MULTILINE)
 
@@ -42,27 +42,27 @@ _RENAMED = {
     "grave_interval_s": "tombstone_interval_s",
     "once_age_s": "idempotency_window_s",
 }
-"""Settings of the released driver that have another name today."""
+"""Maps replica settings of the released build to their current names."""
 
 
 class Build:
-    """One version's modules, by their names below the package."""
+    """Gives access to the modules of one build."""
 
     def __init__(self, package: str) -> None:
         self.package = package
         self.is_current = package == "kvnode"
 
     def module(self, name: str) -> ModuleType:
-        """``module("disk.journal")``."""
+        """Import a module by its name within the package, such as ``disk.journal``."""
         return import_module(f"{self.package}.{name}")
 
     @property
     def replica(self) -> type[Replica]:
-        """The driver, as today's callers know it."""
+        """The build's replica class, adapted to the current interface."""
         return Replica if self.is_current else _released_replica()
 
     def settings(self, settings: ReplicaSettings) -> Any:
-        """The driver's settings as this version names them."""
+        """Convert replica settings to this build's class and field names."""
         if self.is_current:
             return settings
         kind = self.module("replica.settings").ReplicaSettings
@@ -71,7 +71,7 @@ class Build:
 
 
 class _Loader(SourceFileLoader):
-    """Compiles the source as if the package had another name."""
+    """Rewrites ``kvnode`` imports to the alias of the released package."""
 
     def get_code(self, fullname: str) -> Any:
         path = self.get_filename(fullname)
@@ -105,7 +105,7 @@ CURRENT = Build("kvnode")
 
 @cache
 def released() -> Build:
-    """The released version."""
+    """Return the released build, installing its import hook on first use."""
     sys.meta_path.insert(0, _Finder())
     for name in SEAMS:
         sys.modules[f"{RELEASED}.{name}"] = import_module(f"kvnode.{name}")
@@ -114,24 +114,24 @@ def released() -> Build:
 
 @cache
 def _released_replica() -> type[Any]:
-    """The old driver for callers that hold today's commands and want today's results."""
+    """Return the released replica class, adapted to current commands and results."""
     build = released()
     old_codec, old_facade = build.module("replica.codec"), build.module("replica.facade")
     old: type[Any] = build.module("replica.replica").Replica
     old_store: type[Any] = build.module("store.store").Store
-    old_store.idempotency_key_count = old_store.once_count  # a workload asks for it
+    old_store.idempotency_key_count = old_store.once_count  # Used by a workload.
 
-    class ReleasedReplica(old):  # type: ignore[misc]  # a class that is made at run time
-        """Its own parts call it as well, with their own classes."""
+    class ReleasedReplica(old):  # type: ignore[misc]  # the base is only known at run time
+        """Accepts commands of both builds, because the released code also calls these methods."""
 
         @property
         def pending(self) -> Any:
-            """What is open here, by the name that it has today."""
+            """The pending requests, under their current attribute name."""
             return self.desk
 
         @property
         def key_timers(self) -> Any:
-            """What lets keys expire here, by the name that it has today."""
+            """The key expiry timers, under their current attribute name."""
             return self.upkeep.expiry.timers
 
         def write(self, command: Command, done: Done[Result]) -> None:

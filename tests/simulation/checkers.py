@@ -1,17 +1,18 @@
-"""What must be true after every event, whatever happened before (``docs/internals/rules.md``).
+"""Raft safety invariants, checked after every event (see ``docs/internals/rules.md``).
 
-``Invariants`` watches the whole cluster from outside. It is told what each disk holds durably
-(``disk_*``), sees each message leave (``sending``) and looks at a core after each event that touched
-it (``observe``). Everything is incremental: the work per event does not grow with the log.
+``Invariants`` observes the whole cluster. It is notified of durable writes (``disk_*``) and outgoing
+messages (``sending``), and inspects a Raft core after each event that affects it (``observe``). The
+checks are incremental, so the cost per event does not grow with the log.
 
-- Election Safety: one leader per term, ever.  One vote per node and term, ever.
-- Log Matching: an (index, term) has one content and one predecessor, on every disk.
-- Leader Completeness: a new leader holds every committed entry.
-- State Machine Safety: a committed entry never changes; applied digests are equal at equal indexes.
-- Commit rule: when an entry is committed first, a majority of the voters holds it durably; a
-  learner's copy or an unsynced one does not count. A leader counts entries of its own term only.
-- Persisted before said: no message leaves that the sender's disk does not bear out (RC-1 … RC-3).
-- Term, commit and applied index never fall; memberships differ by one voter from one to the next.
+- Election Safety: each term has at most one leader, and each node votes at most once per term.
+- Log Matching: an (index, term) has the same content and predecessor on every disk.
+- Leader Completeness: a new leader has every committed entry.
+- State Machine Safety: committed entries never change, and digests are equal at equal indexes.
+- Commit rule: an entry is durable on a majority of voters when it is first committed. Learners
+  and unsynced copies do not count. A leader counts replicas only for entries of its own term.
+- Persist before sending: a message reflects only durable state (RC-1 to RC-3).
+- Term, commit index and applied index never decrease.
+- Consecutive memberships differ by at most one voter.
 """
 
 from __future__ import annotations
@@ -46,12 +47,12 @@ from kvnode.raft.types import (
 
 
 class Violation(AssertionError):
-    """The cluster broke a promise."""
+    """An invariant was violated."""
 
 
 @dataclass
 class DurableLog:
-    """What one incarnation's disk is known to hold."""
+    """The known durable state of one node incarnation."""
 
     term: int = 0
     vote: NodeId | None = None
@@ -65,7 +66,7 @@ class DurableLog:
         return self.base.index + len(self.terms)
 
     def term_at(self, index: int) -> int | None:
-        """Term of the durable entry; None when compacted or not there."""
+        """Return the term of a durable entry, or None if it is compacted or absent."""
         if index == self.base.index:
             return self.base.term
         position = index - self.base.index - 1
@@ -74,7 +75,7 @@ class DurableLog:
 
 @dataclass
 class _Seen:
-    """What was last seen of one life of a node."""
+    """The last observed state of a node's current process."""
 
     term: int = 0
     commit: int = 0
@@ -83,35 +84,35 @@ class _Seen:
 
 
 class Invariants:
-    """See the module."""
+    """Checks the Raft safety invariants across all nodes."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, NodeId] = {}
         self.newest_term = 0
-        """The highest in which anybody led."""
+        """The highest term that has had a leader."""
         self.votes: dict[tuple[int, NodeId], NodeId] = {}
         self.entries: dict[tuple[int, int], tuple[Entry, int]] = {}
-        """(index, term) -> the entry and the term before it."""
+        """Maps (index, term) to the entry and the term of its predecessor."""
         self.committed: list[Entry] = [Entry(Index(0), Term(0), EntryKind.NOOP, b"")]
-        """By index; position 0 is "before the log"."""
+        """Committed entries by index. Position 0 is a placeholder."""
         self.commit_terms: list[int] = [0]
-        """By index: the term of the leader that committed it. Never falls."""
+        """For each index, the term of the leader that committed it. Never decreases."""
         self.digests: dict[int, tuple[str, NodeId]] = {}
         self.disks: dict[NodeId, DurableLog] = {}
         self.membership: Membership | None = None
-        """The newest committed one."""
+        """The latest committed membership."""
         self.checked = 0
         self.on_committed: Callable[[Entry], None] = lambda _entry: None
-        """Called for each entry when it is committed first."""
+        """Called when an entry is first committed on any node."""
         self.core_of: Callable[[NodeId], RawNode | None] = lambda _node: None
-        """The core of a node that runs now."""
+        """Returns the Raft core of a running node."""
         self._lost: dict[NodeId, list[DurableLog]] = {}
-        """What disks held before an old copy took their place."""
+        """The contents of disks before they were rolled back."""
         self._memberships: dict[bytes, Membership] = {}
-        """Decoded once."""
+        """Cache of decoded memberships."""
         self._seen: dict[NodeId, _Seen] = {}
         self._writing: dict[NodeId, set[tuple[int, int]]] = {}
-        """(index, term) of the entries that each disk was writing last."""
+        """The (index, term) pairs of each node's writes in progress."""
 
     @property
     def frontier(self) -> int:
@@ -121,24 +122,24 @@ class Invariants:
     # -- the disks ----------------------------------------------------------------------------
 
     def disk(self, node: NodeId) -> DurableLog:
-        """The known content of a node's disk."""
+        """Return the known durable state of a node."""
         found = self.disks.get(node)
         if found is None:
             found = self.disks[node] = DurableLog()
         return found
 
     def forget_disk(self, node: NodeId) -> None:
-        """An old copy of the volume came back. What the node said and voted is still true (RC-54).
+        """Record that a volume was rolled back. The node's earlier votes still bind it (RC-54).
 
-        What it had acknowledged still counts where a majority is counted, as that of a node whose volume
-        was lost does: who leads next without it is found by ``_complete``.
+        As with a lost volume, its earlier acknowledgements still count toward a majority. The Leader
+        Completeness check detects a later leader that lacks those entries.
         """
         old = self.disks.pop(node, None)
         if old is not None:
             self._lost.setdefault(node, []).append(old)
 
     def disk_hard_state(self, node: NodeId, state: HardState) -> None:
-        """A hard state is durable now."""
+        """Record that a hard state became durable."""
         disk = self.disk(node)
         if state.term < disk.term:
             raise Violation(f"{node}: durable term fell from {disk.term} to {state.term}")
@@ -147,11 +148,11 @@ class Invariants:
             self._voted(node, state.term, state.vote)
 
     def disk_writing(self, node: NodeId, entries: Iterable[Entry]) -> None:
-        """Entries are about to be written: a crash may leave them, or what came before."""
+        """Record the start of a write. After a crash, the disk may hold the new or the old entries."""
         self._writing.setdefault(node, set()).update((e.index, e.term) for e in entries)
 
     def disk_entries(self, node: NodeId, entries: tuple[Entry, ...] | list[Entry]) -> None:
-        """Entries are durable now; the first may replace others."""
+        """Record that entries became durable, possibly replacing a suffix of the log."""
         disk = self.disk(node)
         self._writing.pop(node, None)
         base, terms, frontier = disk.base, disk.terms, self.frontier
@@ -177,7 +178,7 @@ class Invariants:
                 raise Violation(f"{node}: log matching: {entry.id} has two contents")
 
     def disk_base(self, node: NodeId, base: LogId, *, reset: bool) -> None:
-        """The log now starts after ``base``: entries up to it are gone, or all of them."""
+        """Record that the log was compacted up to ``base``, or emptied if ``reset`` is set."""
         disk = self.disk(node)
         if base.index > self.frontier or self.committed[base.index].term != base.term:
             raise Violation(f"{node}: log starts at {base}, which is not committed")
@@ -185,10 +186,10 @@ class Invariants:
         disk.terms = disk.terms[len(disk.terms) - keep :] if keep else []
         disk.base = base
 
-    # -- what is said -------------------------------------------------------------------------
+    # -- messages -----------------------------------------------------------------------------
 
     def sending(self, message: Message) -> None:
-        """A message leaves: the sender's disk must bear it out."""
+        """Check that an outgoing message is backed by the sender's durable state."""
         node = message.sender
         disk = self.disk(node)
         said = message.term
@@ -208,16 +209,16 @@ class Invariants:
             case _:
                 pass
         if said > disk.term:
-            raise Violation(f"{node} says term {said}, its disk {disk.term}: {message!r:.200}")
+            raise Violation(f"{node} sent term {said}, disk has {disk.term}: {message!r:.200}")
 
     def _must_have_voted(self, disk: DurableLog, node: NodeId, term: int, whom: NodeId) -> None:
         if disk.term == term and disk.vote != whom:
-            raise Violation(f"{node} says it voted for {whom} in {term}, its disk: {disk.vote}")
+            raise Violation(f"{node} voted for {whom} in {term}, but its disk has {disk.vote}")
         self._voted(node, term, whom)
 
     def _must_hold(self, disk: DurableLog, message: AppendEntriesReply) -> None:
         if message.term != disk.term:
-            return  # A late message of an older term: it was checked by content when it was made.
+            return  # A delayed message from an older term was checked when it was created.
         if message.match_index > disk.last_index:
             raise Violation(
                 f"{message.sender} acknowledges {message.match_index}, "
@@ -247,19 +248,19 @@ class Invariants:
             raise Violation(f"term {term} has two leaders: {first} and {node}")
         self.newest_term = max(self.newest_term, term)
 
-    # -- what is done -------------------------------------------------------------------------
+    # -- state changes ------------------------------------------------------------------------
 
     def recovered(
         self, node: NodeId, hard_state: HardState, base: LogId, entries: Sequence[Entry]
     ) -> None:
-        """A life begins with what its disk gave back: at least what it is known to hold.
+        """Check that a restarted node recovered everything that was known to be durable.
 
-        A write that was under way may have replaced the tail; then all that differs is what it wrote.
+        An interrupted write may have replaced the tail. Any differing entry must come from that write.
         """
         disk, writing = self.disks.get(node), self._writing.pop(node, set())
         if disk is not None:
             fresh = DurableLog(hard_state.term, hard_state.vote, base, [e.term for e in entries])
-            self._nothing_lost(node, disk, fresh, writing)
+            self._check_nothing_lost(node, disk, fresh, writing)
             if disk.base.index < base.index:
                 self.disk_base(node, base, reset=disk.term_at(base.index) != base.term)
         else:
@@ -269,8 +270,9 @@ class Invariants:
         self._seen[node] = _Seen(term=hard_state.term)
 
     def began(self, node: NodeId, base: LogId, last_index: int) -> None:
-        """A life goes on from its log, or from a received snapshot beyond it: a whole one on the disk counts
-        as much as the log that it is about to reset (RC-37).
+        """Check the log that a process starts with, which may begin at a received snapshot.
+
+        A complete snapshot on disk counts as durable even before the log is reset (RC-37).
         """
         disk = self.disk(node)
         if last_index < disk.last_index:
@@ -281,13 +283,13 @@ class Invariants:
             self.disk_base(node, base, reset=True)
 
     @staticmethod
-    def _nothing_lost(
+    def _check_nothing_lost(
         node: NodeId, disk: DurableLog, fresh: DurableLog, writing: set[tuple[int, int]]
     ) -> None:
         vote_kept = fresh.vote == disk.vote or disk.vote is None or fresh.term > disk.term
         if fresh.term < disk.term or not vote_kept:
             raise Violation(
-                f"{node} woke up with term {fresh.term}, vote {fresh.vote}; "
+                f"{node} recovered term {fresh.term}, vote {fresh.vote}; "
                 f"it had {disk.term}, {disk.vote}"
             )
         for index in range(max(fresh.base.index, disk.base.index + 1), disk.last_index + 1):
@@ -298,13 +300,13 @@ class Invariants:
             found = ((i, fresh.term_at(i)) for i in range(index, fresh.last_index + 1))
             if held is None or not all(entry in writing for entry in found):
                 raise Violation(
-                    f"{node} lost durable entry {index}@{had}; it woke up with {held} there, "
+                    f"{node} lost durable entry {index}@{had}; it recovered {held} there, "
                     f"and its log ends at {fresh.last_index}"
                 )
             return
 
     def observe(self, node: NodeId, raw: RawNode) -> None:
-        """Look at a core after an event that touched it."""
+        """Check a Raft core after an event that affected it."""
         self.checked += 1
         seen = self._seen.get(node)
         if seen is None:
@@ -315,40 +317,40 @@ class Invariants:
             or log.commit_index < seen.commit
             or (log.applied_index < seen.applied)
         ):
-            raise Violation(f"{node} went back: {seen} to {raw.describe()}")
+            raise Violation(f"{node} regressed from {seen} to {raw.describe()}")
         if raw.role is Role.LEADER and (seen.role is not Role.LEADER or seen.term != raw.term):
             self._leads(node, raw.term)
-            self._complete(node, raw)
-        self._in_force(node, raw)
+            self._check_leader_completeness(node, raw)
+        self._check_active_membership(node, raw)
         if log.commit_index > seen.commit:
             self._commits(node, raw, seen.commit)
         seen.term, seen.role = raw.term, raw.role
         seen.commit, seen.applied = log.commit_index, log.applied_index
 
     def answers_alone(self, node: NodeId, term: int) -> None:
-        """A leader has a lease at this moment, so nobody may lead a later term (RC-34)."""
+        """Check that no later term has a leader while this node holds a lease (RC-34)."""
         newest = self.newest_term
         if newest > term:
             leader = self.leaders[newest]
             raise Violation(f"{node} has a lease in term {term}, and {leader} leads term {newest}")
 
-    def _in_force(self, node: NodeId, raw: RawNode) -> None:
-        """The membership in force is the log's newest, committed or not, and goes with its entry."""
+    def _check_active_membership(self, node: NodeId, raw: RawNode) -> None:
+        """Check that the active membership matches its log entry, whether or not that is committed."""
         log, index = raw.log, raw.log.membership_index
         if index == log.base.index:
             return
         entries = log.slice(index, Index(index + 1), 1 << 62) if index <= log.last_index else ()
         if not entries or entries[0].kind != EntryKind.MEMBERSHIP:
-            raise Violation(f"{node} goes by a membership of {index}, which its log does not hold")
+            raise Violation(f"{node} uses membership {index}, which is not in its log")
         known = self._memberships.get(entries[0].data)
         if known is None:
             known = self._memberships[entries[0].data] = Membership.decode(entries[0].data)
         if known != log.membership:
-            raise Violation(f"{node} goes by another membership than entry {entries[0].id}")
+            raise Violation(f"{node} uses a membership that differs from {entries[0].id}")
 
-    def _complete(self, node: NodeId, raw: RawNode) -> None:
-        """Leader Completeness; by Log Matching the last committed entry stands for all."""
-        # A candidate that wakes up late may still win an older term: it owes nothing to later ones.
+    def _check_leader_completeness(self, node: NodeId, raw: RawNode) -> None:
+        """Check Leader Completeness. By Log Matching, the last committed entry is sufficient."""
+        # A delayed candidate may still win an older term, and need not have entries committed later.
         index = bisect_left(self.commit_terms, raw.term) - 1
         if raw.log.base.index < index:
             held = raw.log.term_at(Index(index))
@@ -359,7 +361,7 @@ class Invariants:
         log = raw.log
         start = max(before, log.base.index)
         if log.base.index > self.frontier:
-            raise Violation(f"{node} starts after {log.base}, which nobody committed")
+            raise Violation(f"{node} starts after {log.base}, which is not committed")
         if start >= log.commit_index:
             return
         entries = log.slice(start + 1, log.commit_index + 1, 1 << 62)  # type: ignore[arg-type]
@@ -367,7 +369,7 @@ class Invariants:
         if entries[: len(known)] != known:
             for entry, first in zip(entries, known, strict=False):
                 if entry != first:
-                    raise Violation(f"{node} committed {entry!r:.200}, and another {first!r:.200}")
+                    raise Violation(f"{node} committed {entry!r:.200} instead of {first!r:.200}")
         news = entries[len(known) :]
         for entry in news:
             self.committed.append(entry)
@@ -379,7 +381,7 @@ class Invariants:
             self._durable_on_majority(node, raw)
             if raw.role is Role.LEADER and entries[-1].term != raw.term:
                 raise Violation(
-                    f"{node} leads {raw.term} and committed {entries[-1].id} by counting"
+                    f"{node} leads {raw.term} and committed {entries[-1].id} by counting replicas"
                 )
 
     def _new_membership(self, new: Membership) -> None:
@@ -405,7 +407,7 @@ class Invariants:
         raise Violation(f"{node} committed {index}@{term}, which no majority holds durably")
 
     def applied(self, node: NodeId, index: int, digest: str) -> None:
-        """The digest of a node's state after it applied ``index``."""
+        """Check that all nodes have the same state digest after applying ``index``."""
         first = self.digests.setdefault(index, (digest, node))
         if first[0] != digest:
             raise Violation(
@@ -414,13 +416,13 @@ class Invariants:
 
 
 class NoInvariants(Invariants):
-    """For a process that must not be heard: what it believes is its own affair."""
+    """Disables all checks, for a cloned node that the cluster must ignore."""
 
     def recovered(self, *_: object) -> None:
-        """Believe it."""
+        """Do nothing."""
 
     disk_hard_state = disk_entries = disk_writing = sending = observe = applied = recovered
     began = answers_alone = recovered
 
     def disk_base(self, *_: object, **__: object) -> None:
-        """Believe it."""
+        """Do nothing."""

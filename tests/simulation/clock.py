@@ -1,11 +1,12 @@
-"""Virtual time: one heap of events for the whole world, and one clock per process life.
+"""Virtual time: a global event queue, and one clock for each simulated process.
 
-An event is ``(time, number, clock, callback, args)``. Numbers break ties, so the order never depends
-on anything but the seed. A clock may run fast or slow (rate 0.5 to 2) and may be paused, as a process
-is by SIGSTOP: its monotonic time goes on, its events wait, and after the pause they run in order.
-Work takes time in the same way (``NodeClock.worked``): an event's effects are seen at its start, and the
-process is busy for as long as its work takes, while the others go on. When a life ends its clock is dead,
-and its remaining events are dropped.
+Events are ordered by time and then by sequence number, so their order depends only on the seed. A clock
+may run at 0.5 to 2 times the true rate. It may also be paused, as by SIGSTOP: monotonic time keeps
+advancing, and the deferred events run in order afterwards.
+
+CPU time is modelled by ``NodeClock.worked``. An event takes effect when it starts, and its process then
+stays busy for that long while other processes continue. When a process exits, its remaining events are
+dropped.
 """
 
 from __future__ import annotations
@@ -17,12 +18,15 @@ from typing import Any
 
 
 def derive(seed: int, purpose: str) -> random.Random:
-    """A generator for one purpose. Seeding from a string hashes it with SHA-512, not ``hash()``."""
+    """Return an independent random generator for one purpose.
+
+    String seeds are hashed with SHA-512, so the result does not depend on ``PYTHONHASHSEED``.
+    """
     return random.Random(f"{seed}/{purpose}")
 
 
 class Event:
-    """A pending call; also the ``Timer`` that is handed out."""
+    """A scheduled call. Also implements the ``Timer`` port."""
 
     __slots__ = ("args", "callback", "clock", "when")
 
@@ -39,22 +43,22 @@ class Event:
         self.args = args
 
     def cancel(self) -> None:
-        """Do not call. Idempotent."""
+        """Cancel the call. Idempotent."""
         self.callback = None
         self.args = ()
 
 
 class World:
-    """True time and everything that is going to happen."""
+    """The simulation's true time and event queue."""
 
     def __init__(self) -> None:
         self.now = 0.0
         self.events = 0
-        """Events run so far."""
+        """Number of events run so far."""
         self._heap: list[tuple[float, int, Event]] = []
         self._numbers = 0
         self.after_event: Callable[[], None] | None = None
-        """Called once, after the present event and after what looks at the process that it ran in."""
+        """One-shot callback that runs after the current event and its clock's ``after_event``."""
 
     def at(
         self,
@@ -63,7 +67,7 @@ class World:
         *args: Any,
         clock: NodeClock | None = None,
     ) -> Event:
-        """Call at a true time (now, when that has passed)."""
+        """Schedule a call at a true time, or immediately if that time has passed."""
         return self.plan(when, clock, callback, args)
 
     def plan(
@@ -73,7 +77,7 @@ class World:
         callback: Callable[..., object],
         args: tuple[Any, ...],
     ) -> Event:
-        """``at``, for those who call it a hundred thousand times in a seed."""
+        """Schedule a call like ``at``, without the cost of packing arguments."""
         if when < self.now:
             when = self.now
         event = Event(when, clock, callback, args)
@@ -88,7 +92,7 @@ class World:
         *args: Any,
         clock: NodeClock | None = None,
     ) -> Event:
-        """Call after a true delay."""
+        """Schedule a call after ``delay`` seconds of true time."""
         return self.plan(self.now + delay, clock, callback, args)
 
     def step(self) -> bool:
@@ -107,7 +111,7 @@ class World:
                     self._numbers += 1
                     heapq.heappush(self._heap, (clock.busy_until, self._numbers, event))
                     continue
-                clock.worked = 0.0  # whoever looked on since the last event took none of its time
+                clock.worked = 0.0  # Do not charge for work done by checkers.
             self.events += 1
             event.callback = None
             callback(*event.args)
@@ -123,10 +127,10 @@ class World:
         return False
 
     def run_until(self, when: float, events_max: int = 2_000_000) -> None:
-        """Run everything up to a true time.
+        """Run all events up to a true time.
 
         Raises:
-            RuntimeError: More than ``events_max`` events: something spins without time passing.
+            RuntimeError: More than ``events_max`` events ran, which indicates a busy loop.
         """
         stop = self.events + events_max
         heap, step = self._heap, self.step
@@ -138,7 +142,7 @@ class World:
 
 
 class NodeClock:
-    """``kvnode.ports.Scheduler`` for one life of one process."""
+    """Implements ``kvnode.ports.Scheduler`` for one simulated process."""
 
     def __init__(self, world: World, name: str, rate: float = 1.0, start: float = 0.0) -> None:
         self.world = world
@@ -148,43 +152,43 @@ class NodeClock:
         self.paused = False
         self.deferred: list[Event] = []
         self.worked = 0.0
-        """Seconds of work in the present event; whoever does some adds to it."""
+        """Simulated CPU seconds used by the current event."""
         self.busy_until = 0.0
-        """True time before which the process can do nothing else."""
+        """True time until which the process is busy."""
         self.after_event: Callable[[], None] | None = None
-        """Looks at this life after each of its events."""
+        """Runs the invariant checks after each event of this process."""
         self._start = start
         self._born = world.now
 
     def time(self) -> float:
-        """Local monotonic seconds."""
+        """Return the local monotonic time in seconds."""
         return self._start + (self.world.now - self._born) * self.rate
 
     def run_at(self, rate: float) -> None:
-        """Run at another rate from now on; timers that are set keep their moment."""
+        """Change the clock rate. Existing timers keep their true deadlines."""
         self._start, self._born, self.rate = self.time(), self.world.now, rate
 
     def step(self, seconds: float) -> None:
-        """Jump forwards, as after the suspension of a virtual machine. Never backwards (monotonic)."""
+        """Jump forward, as after a virtual machine was suspended."""
         assert seconds >= 0
         self._start += seconds
 
     def call_soon(self, callback: Callable[..., object], *args: Any) -> Event:
-        """In the next turn, in order."""
+        """Schedule a call for the next event-loop iteration, in FIFO order."""
         world = self.world
         return world.plan(world.now, self, callback, args)
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any) -> Event:
-        """After ``delay`` local seconds."""
+        """Schedule a call after ``delay`` seconds of local time."""
         world = self.world
         return world.plan(world.now + max(0.0, delay) / self.rate, self, callback, args)
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Pause the process, like SIGSTOP."""
         self.paused = True
 
     def resume(self) -> None:
-        """SIGCONT: what came due in the meantime happens now, in order."""
+        """Resume the process, like SIGCONT, and run the deferred events in order."""
         self.paused = False
         deferred, self.deferred = self.deferred, []
         for event in deferred:
@@ -200,6 +204,6 @@ class NodeClock:
             callback(*args)
 
     def kill(self) -> None:
-        """The life is over: nothing of it runs any more."""
+        """Mark the process as dead, so that none of its events run."""
         self.dead = True
         self.deferred.clear()

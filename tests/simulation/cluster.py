@@ -1,9 +1,9 @@
-"""A whole cluster for one seed: swarm settings, clients, faults, and the two phases.
+"""Deterministic simulation of a whole cluster for one seed.
 
-*Safety*: faults come and go while the workloads' clients work. *Liveness*: faults end (for all machines,
-or only for a majority of the voters), and then within a bound there is a leader, every request is
-answered, all members hold the same state, every machine that runs is a member, and no workload misses
-anything. At the end each workload looks at what is left.
+In the safety phase, the nemesis injects faults while clients run the workloads. In the liveness phase,
+faults stop on all machines, or on a majority of the voters. Within a time limit, the cluster must then
+elect a leader, respond to every request, admit every running node and converge to one state. Finally,
+each workload checks that state.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ from tests.simulation.workloads.catalog import CATALOG
 
 @dataclass
 class Outcome:
-    """What a run amounted to."""
+    """Statistics of a successful run."""
 
     seed: int
     trace_hash: str
-    """Of the whole story; only where it was told."""
+    """Hash of the full trace. Meaningful only if tracing was enabled."""
     events: int
     frames: int
     operations: int
@@ -53,7 +53,7 @@ class Outcome:
 
 
 class Simulation:
-    """One seed."""
+    """The simulation of one seed."""
 
     def __init__(
         self, seed: int, *, swarm: Swarm | None = None, trace: Callable[[str], None] | None = None
@@ -69,8 +69,8 @@ class Simulation:
         self.rng = derive(seed, "cluster")
         self.nemesis = Nemesis(self)
         self._hash = hashlib.blake2b(digest_size=12)
-        self._tell = trace
-        """None: nobody reads the story, and it is not told."""
+        self._trace_sink = trace
+        """Receives trace lines. None disables tracing."""
         self._ids = 0
         self.bench = Bench(seed, self.swarm, self.world, self.invariants, self.trace, self.note)
         self.workloads = [
@@ -108,10 +108,10 @@ class Simulation:
         self.bench.nodes = self.nodes
         self.invariants.core_of = self._core_of
 
-    # -- the surroundings ---------------------------------------------------------------------
+    # -- environment --------------------------------------------------------------------------
 
     def _each(self, hook: str) -> Callable[..., None]:
-        """Call a hook of all workloads that have something to do then."""
+        """Return a function that calls ``hook`` on every workload that overrides it."""
         hooks = [
             getattr(workload, hook)
             for workload in self.workloads
@@ -125,15 +125,15 @@ class Simulation:
         return call
 
     def trace(self, line: str) -> None:
-        """One line of the story; the same seed tells the same story, byte for byte."""
-        if self._tell is not None:
+        """Emit a trace line. A seed always produces the same trace, byte for byte."""
+        if self._trace_sink is not None:
             line = f"{self.world.now:.6f} {line}"
             self._hash.update(line.encode())
             self._hash.update(b"\n")
-            self._tell(line)
+            self._trace_sink(line)
 
     def note(self, what: str) -> None:
-        """Count something that happened."""
+        """Increment a coverage counter."""
         self.notes[what] = self.notes.get(what, 0) + 1
 
     def _new_node_id(self, name: str) -> str:
@@ -179,13 +179,13 @@ class Simulation:
         node.clock.call_later(rng.uniform(0.001, 0.05), done, None if error else known, error)
 
     def _scale(self, node: SimNode, done: Done[Scale]) -> None:
-        """The API server: slow, at times ill, and for the rest it tells the truth of this moment."""
+        """Simulate a Kubernetes API server that is slow and sometimes fails, but is never stale."""
         assert node.clock is not None
         clock, rng = node.clock, node.rng
 
         def answer() -> None:
             if self.faults_on and rng.random() < 0.15:
-                done(None, ApiServerFailed("it is ill"))
+                done(None, ApiServerFailed("injected failure"))
             else:
                 done(Scale("kv", self.nemesis.replicas, 0), None)
 
@@ -194,10 +194,10 @@ class Simulation:
     # -- the run ------------------------------------------------------------------------------
 
     def run(self) -> Outcome:
-        """Both phases.
+        """Run the safety phase and the liveness phase.
 
         Raises:
-            Violation: A promise was broken; the seed says how.
+            Violation: An invariant was violated.
         """
         ahead = 20 if self.swarm.prepared_keys_min < 1000 else large_deletions.AHEAD_MIN
         with (
@@ -235,18 +235,18 @@ class Simulation:
         )
 
     def start(self, node: SimNode) -> None:
-        """Start a machine's process, and again when it dies while it starts."""
+        """Start a node, and retry if it crashes during startup."""
         if node.is_up or node.retired:
             return
         if not node.start():
             if isinstance(node.fatal, CorruptLog):
-                # The operator empties the volume: a new incarnation joins (RC-49).
+                # Act as an operator who wipes the volume, so that a new incarnation joins (RC-49).
                 self.note("corrupt")
                 node.blank()
             self.world.after(self.rng.uniform(0.05, 0.5), self.start, node)
 
     def _exited(self, node: SimNode) -> None:
-        """A process ended by itself. A removed one stays down, or comes back on its stale volume."""
+        """Handle a process exit. A removed node stays down or restarts on its stale volume."""
         if isinstance(node.fatal, Removed):
             self.note("removed")
             if self.faults_on and self.rng.random() < 0.5:
@@ -256,7 +256,7 @@ class Simulation:
             self.world.after(self.rng.uniform(0.1, 1.0), self.start, node)
 
     def up(self) -> list[SimNode]:
-        """Machines with a running process, maybe a paused one."""
+        """Return the nodes that have a running or paused process."""
         return [node for node in self.nodes if node.is_up]
 
     # -- clients ------------------------------------------------------------------------------
@@ -275,17 +275,17 @@ class Simulation:
             return
         client.rng.choices(self.workloads, self._weights)[0].turn(client)
 
-    # -- the second phase ---------------------------------------------------------------------
+    # -- liveness phase -----------------------------------------------------------------------
 
     def leader(self) -> SimNode | None:
-        """Who leads in the highest term."""
+        """Return the leader with the highest term, if any."""
         leaders = [
             n for n in self.up() if n.replica is not None and n.replica.raft.role is Role.LEADER
         ]
         return max(leaders, key=lambda n: n.replica.raft.term if n.replica else 0, default=None)
 
     def _heal(self) -> None:
-        """No more faults. Perhaps some machines stay dead, but never a majority of the voters."""
+        """Stop all faults. A minority of the voters may stay down permanently."""
         self.faults_on = False
         self.trace("healing")
         self.network.cuts.clear()
@@ -299,7 +299,7 @@ class Simulation:
         self.swarm = replace(self.swarm, disk_latency_s=0.0005, disk_stall=0.0)
         for twin in self.nemesis.twins:
             twin.kill(False)
-        dead = self._dead_for_good()
+        dead = self._choose_permanently_dead()
         all_upgraded = self.swarm.mixed and self.rng.random() < 0.7
         for node in self.nodes:
             if node.clock is not None and node.clock.paused:
@@ -317,7 +317,7 @@ class Simulation:
             elif node.life and not node.retired:
                 self.world.after(self.rng.random(), self.start, node)
 
-    def _dead_for_good(self) -> list[SimNode]:
+    def _choose_permanently_dead(self) -> list[SimNode]:
         membership = self.invariants.membership
         if self.swarm.heal_all or membership is None:
             return []
@@ -334,19 +334,19 @@ class Simulation:
         swarm = self.swarm
         election_s = 2 * swarm.election_ticks * swarm.tick_s / (1 - swarm.clock_spread)
         election_s *= 2 if swarm.by_lease else 1
-        # Machines come back within a second, and their peers find them within a back-off of two.
+        # Nodes restart within 1 s, and peers reconnect after a backoff of at most 2 s.
         limit = self.world.now + 4.0 + 10 * election_s
         while self.leader() is None:
-            self._go_on(limit, "a leader")
-        # Joining goes through discovery, a learner's catching up and one change at a time.
+            self._advance(limit, "a leader")
+        # Joining requires discovery, learner catch-up and one membership change at a time.
         limit = self.world.now + 60.0
         while (missing := self._missing()) is not None:
-            self._go_on(limit, missing)
+            self._advance(limit, missing)
 
     def _start_newer_versions(self) -> None:
-        """Do what a cluster asks of a node of the released version that it cannot let in.
+        """Upgrade the nodes on the released build that the cluster rejects as too old.
 
-        Members are among them: taken back in the moment in which the level was raised.
+        This includes members that were downgraded just as the feature level was raised.
         """
         for node in self.up():
             if node.build.is_current or node.replica is None:
@@ -363,7 +363,7 @@ class Simulation:
                 node.change_version(CURRENT)
                 self.world.after(0.1, self.start, node)
 
-    def _go_on(self, limit: float, goal: str) -> None:
+    def _advance(self, limit: float, goal: str) -> None:
         if self.swarm.mixed:
             self._start_newer_versions()
         if self.world.now > limit:
@@ -377,11 +377,11 @@ class Simulation:
                 )
                 for n in self.nodes
             )
-            raise Violation(f"no progress after the faults ended: {goal}\n{states}")
+            raise Violation(f"no progress after the faults ended; waiting for {goal}\n{states}")
         self.world.run_until(self.world.now + 0.1)
 
     def _missing(self) -> str | None:
-        """What the healed cluster still lacks; None: nothing."""
+        """Describe what the healed cluster is still waiting for, or return None."""
         leader = self.leader()
         if leader is None or leader.replica is None:
             return "a leader"
@@ -403,27 +403,30 @@ class Simulation:
         return None
 
     def _finish(self) -> None:
-        """Stop the clients, wait for what is under way, and compare everything."""
+        """Stop the clients, drain pending requests, and run the final checks."""
         self.bench.winding_down = True
         limit = self.world.now + 20.0
         while unanswered := self.bench.unanswered():
-            self._go_on(limit, f"answers to {unanswered[:3]}")
+            self._advance(limit, f"responses to {unanswered[:3]}")
         limit = self.world.now + 40.0
         while (missing := self._unsettled()) is not None:
-            self._go_on(limit, missing)
+            self._advance(limit, missing)
         replica = self.up()[0].replica
         assert replica is not None
         for workload in self.workloads:
             workload.finish(replica.store)
 
     def _unsettled(self) -> str | None:
-        """What is still to come. All at once: a write that nobody waited for may be committed late."""
+        """Describe what has not settled yet, or return None.
+
+        All conditions must hold at the same time, because an abandoned write may still commit.
+        """
         for workload in self.workloads:
             if (missing := workload.missing()) is not None:
                 return f"{workload.name}: {missing}"
-        return None if self._is_equal() else "equal states"
+        return None if self._has_converged() else "equal states"
 
-    def _is_equal(self) -> bool:
+    def _has_converged(self) -> bool:
         leader = self.leader()
         if leader is None or leader.replica is None:
             return False
@@ -450,7 +453,7 @@ def _settings(swarm: Swarm) -> ReplicaSettings:
         retry_join=("kv-0",),
         leader_wait_s=2.0,
         request_timeout_s=3.0,
-        # Else a snapshot would bring back who was away.
+        # Keep the log long, so that the absent node catches up from it and not from a snapshot.
         log_entries_max=50_000 if ABSENCE in swarm.faults else swarm.log_entries_max,
         history_entries_max=swarm.history_entries_max,
         promote_stable_s=0.2,
@@ -478,7 +481,7 @@ def run_seed(
     *,
     mixed: bool | None = None,
 ) -> Outcome:
-    """Run one seed; a failure carries the seed and the command that repeats it."""
+    """Run one seed. A failure is annotated with the seed and the command that reproduces it."""
     simulation = Simulation(seed, swarm=swarm or draw(seed, mixed=mixed), trace=trace)
     versions = "" if mixed is None else " --mixed" if mixed else " --no-mixed"
     try:
@@ -488,6 +491,6 @@ def run_seed(
     except BaseException as error:
         error.add_note(
             f"seed {seed} at {simulation.world.now:.6f}s, {simulation.swarm}\n"
-            f"repeat it: python -m tests.simulation.run --seed {seed}{versions} --trace"
+            f"reproduce with: python -m tests.simulation.run --seed {seed}{versions} --trace"
         )
         raise

@@ -1,4 +1,4 @@
-"""Settings of the simulator's tests."""
+"""Fixtures for the simulation tests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.simulation.soak import GARBAGE
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _seldom_searched_for_garbage() -> Iterator[None]:
+def _less_frequent_gc() -> Iterator[None]:
     before = gc.get_threshold()
     gc.set_threshold(*GARBAGE)
     yield

@@ -1,9 +1,9 @@
-"""Cores alone: ``RawNode`` over a disk that is two lists, with a network that is one bag.
+"""Fuzzer for the Raft core alone: ``RawNode`` with an in-memory disk and an unordered network.
 
-The first net, a few thousand steps a second: everything that needs no driver, no files and no time.
-Messages are delivered in any order, doubled, lost, and to others; disks finish late; crashes keep any
-prefix of the queued writes; logs are compacted to nothing; members come and go; reads are checked against
-the highest index committed anywhere when they were asked.
+It needs no driver, files or clock, and runs a few thousand steps per second. Messages are reordered,
+duplicated, dropped and misdelivered. Disk writes complete late, and a crash keeps an arbitrary prefix
+of the queued writes. Logs are compacted, and members are added and removed. Each read is checked
+against the highest index that was committed anywhere when the read started.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from tests.simulation.clock import derive
 
 @dataclass
 class _Node:
-    """One node: its core, its disk, and what is queued for the disk."""
+    """A node's Raft core, durable state and queued disk writes."""
 
     id: NodeId
     raw: RawNode
@@ -46,15 +46,15 @@ class _Node:
     entries: list[Entry]
     queue: list[Ready] = field(default_factory=list)
     store_applied: int = 0
-    """What the store holds durably: at most what was applied."""
+    """The store's durable applied index, which may lag behind the core's."""
     up: bool = True
     slow_ticks: int = 0
-    """So many of its next ticks do not come: its clock is slow, or its process was paused."""
+    """Number of ticks to skip, to simulate a slow clock or a paused process."""
 
 
 @dataclass(frozen=True)
 class Mix:
-    """How often each thing happens, relative to each other."""
+    """Relative weights of the actions. ``drop`` and ``double`` are probabilities per message."""
 
     deliver: float
     tick: float
@@ -76,20 +76,20 @@ _ACTIONS = tuple(field.name for field in fields(Mix) if field.name not in {"drop
 
 
 class CoreFuzz:
-    """One seed."""
+    """The fuzzer run for one seed."""
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None = None) -> None:
         self.seed = seed
         self.rng = derive(seed, "core")
         self.astray = derive(seed, "core/astray")
-        """Of its own: what goes astray must change nothing, the seed's course included."""
+        """A separate generator, because misdelivered messages must not change the rest of the run."""
         self.invariants = Invariants()
         self.trace = trace
         self.nodes: dict[NodeId, _Node] = {}
         self.bag: list[Message] = []
         self.cuts: set[tuple[NodeId, NodeId]] = set()
         self.refusals: set[tuple[Term, NodeId]] = set()
-        """Who has refused an AppendEntries in which term, to its leader's knowledge."""
+        """The (term, follower) pairs for which the leader has received an AppendEntries rejection."""
         self.proposals = 0
         self.answered_reads = 0
         self.names = 0
@@ -138,9 +138,9 @@ class CoreFuzz:
             [],
         )
         self.nodes[node_id] = node
-        self._wake(node)
+        self._recover(node)
 
-    def _wake(self, node: _Node) -> None:
+    def _recover(self, node: _Node) -> None:
         rng = self.rng
         applied = rng.randint(node.base.index, max(node.base.index, node.store_applied))
         node.raw = RawNode(
@@ -166,18 +166,18 @@ class CoreFuzz:
         self.invariants.recovered(node.id, node.hard_state, node.base, node.entries)
         self.invariants.observe(node.id, node.raw)
 
-    # -- one turn of a driver -----------------------------------------------------------------
+    # -- driver -------------------------------------------------------------------------------
 
-    def _turn(self, node: _Node) -> None:
-        """Observe, and hand out what is outstanding."""
+    def _process_ready(self, node: _Node) -> None:
+        """Check the invariants and process every pending ``Ready``."""
         self.invariants.observe(node.id, node.raw)
         spins = 0
         while node.raw.has_ready():
             ready = node.raw.ready()
             spins += 1
             if spins > 10_000:
-                raise Violation(f"{node.id} is never done: {ready!r:.300}")
-            self._say(node, ready.messages)
+                raise Violation(f"{node.id} never stops producing Ready: {ready!r:.300}")
+            self._send(node, ready.messages)
             self.invariants.observe(node.id, node.raw)
             for state in ready.reads:
                 for read in state.reads:
@@ -193,7 +193,7 @@ class CoreFuzz:
             if ready.needs_disk or ready.entries:
                 node.queue.append(ready)
 
-    def _say(self, node: _Node, messages: list[Message]) -> None:
+    def _send(self, node: _Node, messages: list[Message]) -> None:
         for message in messages:
             self.invariants.sending(message)
             if isinstance(message, InstallSnapshot):
@@ -202,7 +202,7 @@ class CoreFuzz:
                 self.bag.append(message)
 
     def _stream(self, node: _Node, message: InstallSnapshot) -> None:
-        """The driver streams its newest state, to a follower that has said that it lacks something."""
+        """Stream the latest state as the driver does. The follower must have rejected an append."""
         if (message.term, message.to) not in self.refusals:
             raise Violation(
                 f"{node.id} offers a snapshot that {message.to} may not need: {message}"
@@ -217,12 +217,12 @@ class CoreFuzz:
         self.bag.append(message._replace(meta=meta))
 
     def _disk(self, node: _Node) -> None:
-        """The oldest queued write becomes durable."""
+        """Make the oldest queued write durable."""
         if not node.queue:
             return
         ready = node.queue.pop(0)
         self._persist(node, ready)
-        self._say(node, node.raw.advance(ready))
+        self._send(node, node.raw.advance(ready))
 
     def _persist(self, node: _Node, ready: Ready) -> None:
         if ready.snapshot is not None:
@@ -243,10 +243,10 @@ class CoreFuzz:
             node.entries.append(entry)
         self.invariants.disk_entries(node.id, ready.entries)
 
-    # -- things that happen -------------------------------------------------------------------
+    # -- actions ------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """One random thing."""
+        """Perform one random action."""
         rng = self.rng
         what = rng.choices(_ACTIONS, cum_weights=self._weights)[0]
         if what == "deliver" and not self.bag:
@@ -266,12 +266,12 @@ class CoreFuzz:
             node = self.nodes[rng.choice(sorted(leaders))] if leaders else node
         if what == "restart":
             if not node.up:
-                self._wake(node)
-                self._turn(node)
+                self._recover(node)
+                self._process_ready(node)
             return
         if not node.up:
             return
-        self._tell(f"{what} {node.id}")
+        self._emit_trace(f"{what} {node.id}")
         match what:
             case "tick" if node.slow_ticks:
                 node.slow_ticks -= 1
@@ -297,9 +297,9 @@ class CoreFuzz:
                     node.raw.transfer_leadership(rng.choice(others))
             case _:
                 raise AssertionError(what)
-        self._turn(node)
+        self._process_ready(node)
 
-    def _tell(self, text: str) -> None:
+    def _emit_trace(self, text: str) -> None:
         if self.trace is not None:
             self.trace(text)
 
@@ -309,32 +309,33 @@ class CoreFuzz:
         message = self.bag[-1]
         if rng.random() >= self.mix.double:
             self.bag.pop()
-        if len(self.bag) > 300:  # a stream's end is always reported: snapshots are never lost here
+        if len(self.bag) > 300:  # Keep snapshots: the sender always learns their outcome.
             old = self.bag[: len(self.bag) - 300]
             self.bag[: len(old)] = [m for m in old if isinstance(m, InstallSnapshot)]
-        self._stray(message)
+        self._misdeliver(message)
         target = self.nodes.get(message.to)
         lost = rng.random() < self.mix.drop or (message.sender, message.to) in self.cuts
         sender = self.nodes.get(message.sender)
         if isinstance(message, InstallSnapshot) and sender is not None and sender.up:
             arrived = not lost and target is not None and target.up
             if arrived and target.raw.log.commit_index >= message.meta.last.index:
-                # It brings nothing: the receiver's driver refuses it, unless that came late.
+                # The receiver's driver rejects a redundant snapshot, unless it became redundant in
+                # transit.
                 arrived = rng.random() < self.mix.drop
                 lost = not arrived
             sender.raw.report_snapshot(message.to, message.meta.last.index if arrived else None)
-            self._turn(sender)
+            self._process_ready(sender)
         if lost or target is None or not target.up:
             return
         if isinstance(message, AppendEntriesReply) and message.rejected:
             self.refusals.add((message.term, message.sender))
-        if self.trace is not None:  # putting each message into words takes its time
+        if self.trace is not None:  # Formatting every message is slow.
             self.trace(f"deliver {message!r:.160}")
         target.raw.step(message)
-        self._turn(target)
+        self._process_ready(target)
 
-    def _stray(self, message: Message) -> None:
-        """Sometimes a node hears what is for another one: an address changed hands (RC-27)."""
+    def _misdeliver(self, message: Message) -> None:
+        """Sometimes deliver a message to the wrong node, as when an address is reused (RC-27)."""
         if self.astray.random() < 0.1:
             other = self.nodes[self.astray.choice(sorted(self.nodes))]
             if other.up and other.id != message.to:
@@ -350,7 +351,7 @@ class CoreFuzz:
             node.raw.read_index(self.invariants.frontier)
 
     def _crash(self, node: _Node) -> None:
-        """Any prefix of the queued writes may be durable."""
+        """Crash a node. An arbitrary prefix of its queued writes becomes durable."""
         for ready in node.queue[: self.rng.randint(0, len(node.queue))]:
             self._persist(node, ready)
         node.queue = []
@@ -387,11 +388,11 @@ class CoreFuzz:
                 leader.raw.propose_membership(now.without(rng.choice(now.nodes())))
         except (MembershipRefused, NotLeader):
             return
-        self._tell(f"membership {change} by {leader.id}")
-        self._turn(leader)
+        self._emit_trace(f"membership {change} by {leader.id}")
+        self._process_ready(leader)
 
     def _depose(self) -> None:
-        """Cut a leader off whose newest entries reached only some: the way to figures 7 and 8."""
+        """Isolate a leader whose last entries reached only some nodes (Raft paper, figures 7 and 8)."""
         rng = self.rng
         leaders = [n for n in self.nodes.values() if n.up and n.raw.role is Role.LEADER]
         if not leaders:
@@ -400,21 +401,21 @@ class CoreFuzz:
         leader = rng.choice(sorted(leaders, key=lambda n: n.id))
         with contextlib.suppress(NotLeader, Overloaded):
             leader.raw.propose([b"lonely"] * rng.choice((1, 2)))
-        self._turn(leader)
+        self._process_ready(leader)
         reached = {i for i in self.nodes if rng.random() < 0.4}
-        self._tell(f"depose {leader.id}, which reaches {sorted(reached)}")
+        self._emit_trace(f"depose {leader.id}, which reaches {sorted(reached)}")
         for message in [m for m in self.bag if m.sender == leader.id and m.to in reached]:
             target = self.nodes[message.to]
             if target.up and not isinstance(message, InstallSnapshot):
                 target.raw.step(message)
-                self._turn(target)
+                self._process_ready(target)
         self.bag = [m for m in self.bag if m.sender != leader.id or isinstance(m, InstallSnapshot)]
         self.cuts = {p for o in self.nodes for p in ((leader.id, o), (o, leader.id))}
         leader.slow_ticks = rng.choice((0, 0, 10, 40))
         if rng.random() < 0.4:
             self._crash(leader)
-            self._wake(leader)
-            self._turn(leader)
+            self._recover(leader)
+            self._process_ready(leader)
 
     def _cut(self) -> None:
         rng = self.rng
@@ -444,33 +445,33 @@ class CoreFuzz:
     # -- the two phases -----------------------------------------------------------------------
 
     def run(self, steps: int = 3000) -> None:
-        """Safety first, then liveness.
+        """Run the safety phase and then the liveness phase.
 
         Raises:
-            Violation: What was broken; the core's own assertions and errors pass through.
+            Violation: An invariant was violated. Exceptions from the core propagate unchanged.
         """
         for _ in range(steps):
             self.step()
         self.heal(400 + 5 * max(n.raw.log.last_index for n in self.nodes.values()))
 
     def heal(self, rounds: int) -> None:
-        """No more faults: a leader appears, commits something new, and everybody follows."""
+        """Stop all faults, and check that a leader commits a new entry that every member applies."""
         self.cuts.clear()
         self.mix = Mix(1, 1, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0.0, 0.0)
         for node_id in sorted(self.nodes):
             node = self.nodes[node_id]
             if not node.up:
-                self._wake(node)
-                self._turn(node)
+                self._recover(node)
+                self._process_ready(node)
         goal = LogId(Index(0), Term(0))
         for _ in range(rounds):
             for node_id in sorted(self.nodes):
                 node = self.nodes[node_id]
                 node.raw.tick()
-                self._turn(node)
+                self._process_ready(node)
                 while node.queue:
                     self._disk(node)
-                    self._turn(node)
+                    self._process_ready(node)
             bag, self.bag = self.bag, []
             for message in bag:
                 self.bag.append(message)
@@ -483,7 +484,7 @@ class CoreFuzz:
                     goal = leader.raw.propose([b"goal"])
                 except Overloaded:
                     continue
-                self._turn(leader)
+                self._process_ready(leader)
             members = [self.nodes[m] for m in leader.raw.membership.nodes()]
             if all(node.raw.log.applied_index >= goal.index for node in members):
                 return

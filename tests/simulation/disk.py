@@ -1,14 +1,13 @@
-"""A disk that may forget what was not synced, for the real disk code to stand on.
+"""A simulated file system that loses unsynced data, for testing the real disk code.
 
-``SimDisk`` is a ``kvnode.disk.files.FileSystem``. It keeps, beside what the process sees, what the
-platter holds: per file the synced bytes and every unsynced version of every 512-byte sector since;
-per directory the synced names and every unsynced change of a name. ``crash`` throws the dice: each
-unsynced sector keeps any of its versions, each unsynced name change happened or not, sizes are old or
-new. The contract is the one that ``kvnode.disk.files`` states.
+``SimDisk`` implements the contract in ``kvnode.disk.files``. It tracks both the state that the process
+sees and the durable state. For a file, it keeps the synced bytes and every unsynced version of each
+512-byte sector. For a directory, it keeps the synced entries and every unsynced change. On ``crash``,
+each unsynced sector, directory change and file size independently takes a random one of its possible
+states.
 
-Faults, all drawn by the caller through ``faults``: an error on write or sync (after which the file's
-unsynced bytes are in doubt for good, RC-8), a full disk, flipped bits at rest, and a crash in the
-middle of a job (``crash_after`` operations).
+The caller can inject write errors, sync errors (which leave unsynced data permanently undefined, RC-8),
+a full disk, corruption at rest, and a crash after ``crash_after`` operations.
 """
 
 from __future__ import annotations
@@ -21,22 +20,22 @@ from kvnode.disk.files import SECTOR, File
 from kvnode.errors import DiskFailed, DiskFull
 
 
-class SimCrash(BaseException):  # not an error: the power went out
-    """Raised inside a disk operation when the process dies there. Nothing may catch it."""
+class SimCrash(BaseException):  # Simulates power loss, so it is not an Exception.
+    """Raised when the process dies during a disk operation. Code under test must not catch it."""
 
 
 @dataclass
 class Faults:
-    """What goes wrong on one disk; probabilities per operation."""
+    """Fault settings of one disk. Error rates are probabilities per operation."""
 
     write_error: float = 0.0
     sync_error: float = 0.0
     capacity: int = 1 << 40
-    """Bytes; files may not grow beyond it."""
+    """Capacity of the volume in bytes."""
 
 
 class _Inode:
-    """One file's bytes: what the process sees and what the platter holds."""
+    """The visible and the durable contents of a file."""
 
     __slots__ = ("data", "dirty", "durable", "size_dirty")
 
@@ -44,7 +43,7 @@ class _Inode:
         self.data = bytearray()
         self.durable = bytearray()
         self.dirty: dict[int, list[bytes]] = {}
-        """Sector number -> each version written since the last sync."""
+        """Maps each sector number to the versions written since the last sync."""
         self.size_dirty = False
 
     def write(self, data: bytes, offset: int) -> None:
@@ -77,14 +76,14 @@ class _Inode:
         self.size_dirty = False
 
     def crash(self, rng: random.Random) -> None:
-        """Keep what a power cut keeps."""
+        """Reduce the file to a random state that a power loss could leave."""
         if self.dirty or self.size_dirty:
             size = rng.choice((len(self.data), len(self.durable)))
             result = bytearray(self.durable[:size])
             result.extend(bytes(size - len(result)))
             mode = rng.random()
             for sector, versions in sorted(self.dirty.items()):
-                # Mostly all or nothing or a coin per sector: the extremes must be frequent.
+                # Keep nothing, everything or a random half, so that the extremes are tested often.
                 if mode < 0.25 or (mode < 0.75 and rng.random() < 0.5):
                     continue
                 version = versions[-1] if rng.random() < 0.8 else rng.choice(versions)
@@ -99,7 +98,7 @@ class _Inode:
 
 
 class _Dir:
-    """One directory's names."""
+    """The visible and the durable entries of a directory."""
 
     __slots__ = ("durable", "names")
 
@@ -110,7 +109,7 @@ class _Dir:
 
 @dataclass
 class _NameChange:
-    """One create, unlink, mkdir or rename: whole or not at all."""
+    """An atomic create, unlink, mkdir or rename."""
 
     effects: list[tuple[_Dir, str, _Inode | _Dir | None]]
 
@@ -124,13 +123,13 @@ class _NameChange:
 
 @dataclass
 class SimDisk:
-    """See the module."""
+    """An in-memory ``FileSystem`` with crash simulation and fault injection."""
 
     rng: random.Random
-    """For faults and crashes of this disk."""
+    """Random generator for this disk's faults and crashes."""
     faults: Faults = field(default_factory=Faults)
     crash_after: int | None = None
-    """Number of further operations before ``SimCrash``; None: never."""
+    """Number of operations left before ``SimCrash`` is raised. None disables the crash."""
     operations: int = 0
     syncs: int = 0
 
@@ -221,13 +220,13 @@ class SimDisk:
     # -- for the simulator ------------------------------------------------------------------
 
     def used_bytes(self) -> int:
-        """Bytes in all files."""
+        """Return the total size of all files."""
         return sum(len(inode.data) for _, inode in self._files(self._root, ""))
 
     def crash(self, *, lost: bool = True) -> None:
-        """The machine lost power (``lost``), or only the process died: then the kernel has it all.
+        """Simulate a power loss, or a process crash that keeps the page cache if ``lost`` is false.
 
-        Every open file is void afterwards.
+        All open files become invalid.
         """
         self._life += 1
         self.crash_after = None
@@ -242,24 +241,24 @@ class SimDisk:
         self._forget(self._root)
 
     def wipe(self) -> None:
-        """A new, empty volume."""
+        """Replace the volume with an empty one."""
         self._root = _Dir()
         self._changes = []
         self._life += 1
 
     def files(self) -> dict[str, bytes]:
-        """What the process sees now: path -> bytes."""
+        """Return the visible contents of all files by path."""
         return {path: bytes(inode.data) for path, inode in self._files(self._root, "")}
 
     def image(self) -> dict[str, bytes]:
-        """A copy of the volume as it is now, for clones and roll-backs. Directories end with /."""
+        """Return a copy of the volume for clones and rollbacks. Directory paths end with a slash."""
         found = self.files()
         for path in self._directories(self._root, ""):
             found[path + "/"] = b""
         return found
 
     def restore(self, image: dict[str, bytes]) -> None:
-        """Become that volume, all of it durable."""
+        """Replace the volume with ``image``, fully synced."""
         self.wipe()
         for path in sorted(image):
             parts = path.strip("/").split("/")
@@ -276,14 +275,14 @@ class SimDisk:
                 directory.names[parts[-1]] = directory.durable[parts[-1]] = inode
 
     def flip(self, path: str, position: int) -> None:
-        """Flip one bit of a file at rest; ``position`` counts bits."""
+        """Flip one bit of a file at rest. ``position`` is a bit offset."""
         node = self._find(path)
         assert isinstance(node, _Inode)
         node.data[position // 8] ^= 1 << position % 8
         node.durable = bytearray(node.data)
 
     def misdirect(self, source: str, at: int, target: str, to: int) -> None:
-        """A sector of one file at rest lands in another place. No file grows by it."""
+        """Simulate a misdirected write by copying one sector over another. No file grows."""
         given, taken = self._find(source), self._find(target)
         assert isinstance(given, _Inode)
         assert isinstance(taken, _Inode)
@@ -292,7 +291,7 @@ class SimDisk:
         taken.durable = bytearray(taken.data)
 
     def lose(self, path: str, at: int) -> None:
-        """A file at rest reads as zeros from a position on."""
+        """Zero a file at rest from offset ``at`` onward."""
         node = self._find(path)
         assert isinstance(node, _Inode)
         node.data[at:] = bytes(len(node.data) - at)
@@ -327,7 +326,7 @@ class SimDisk:
         return found
 
     def operate(self, path: str, *, write: bool, sync: bool = False) -> None:
-        """Count an operation; crash or fail here when it is its turn."""
+        """Count an operation, and inject a crash or an I/O error if one is due."""
         self.operations += 1
         if self.crash_after is not None:
             if self.crash_after <= 0:
@@ -361,7 +360,7 @@ class SimDisk:
 
 
 class _SimFile:
-    """An open file; void after a crash."""
+    """An open file, which becomes invalid after a crash."""
 
     def __init__(self, disk: SimDisk, inode: _Inode, path: str) -> None:
         self._disk = disk
@@ -375,7 +374,7 @@ class _SimFile:
         return self._path
 
     def _check(self) -> None:
-        assert self._life == self._disk._life, "a dead process uses its files"
+        assert self._life == self._disk._life, "file used after its process died"
         assert not self._closed, f"{self._path} is used after close"
 
     def pwrite(self, data: bytes, offset: int) -> None:
@@ -393,7 +392,7 @@ class _SimFile:
         try:
             self._disk.operate(self._path, write=False, sync=True)
         except DiskFailed:
-            # The kernel marks the pages clean: what was in doubt stays so, whatever is synced later.
+            # The kernel marks the pages clean, so a later sync does not make them durable.
             view = bytes(self._inode.data)
             self._inode.crash(self._disk.rng)
             self._inode.data = bytearray(view)

@@ -1,4 +1,4 @@
-"""Deliberate bugs in what stands upon the log: sessions, locks, transactions and watches."""
+"""Planted bugs in sessions, locks, the catalog, transactions and watches."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _real_begin = SessionTimers.begin
 
 
 def _goes_on(timers: SessionTimers) -> None:
-    """A new leader goes on with the deadlines of its last term (RC-61)."""
+    """Let a new leader keep the session deadlines from its previous term (RC-61)."""
     if len(timers._deadlines):
         timers._walked = ""
     else:
@@ -45,13 +45,13 @@ def _goes_on(timers: SessionTimers) -> None:
 
 
 def _renews_alone(self: Renewals, ids: list[str], done: Any) -> None:
-    """A leader renews without being confirmed (RC-61)."""
+    """Renew a session without confirming leadership (RC-61)."""
     self._clock.follow()
     done(self._renew(ids), None)
 
 
 def _never_runs(_delays: LockDelays, _key: bytes) -> bool:
-    """No lock-delay is ever seen by the leader (RC-62)."""
+    """Ignore all lock-delays on the leader (RC-62)."""
     return False
 
 
@@ -59,7 +59,7 @@ _real_is_running = LockDelays.is_running
 
 
 def _forgets_older(delays: LockDelays, key: bytes) -> bool:
-    """Lock-delays from before this process learned of anything are over for it (RC-62)."""
+    """Ignore lock-delays that began at or before the oldest index that this process tracks (RC-62)."""
     found = delays._store.lock_delay(key)
     return found is not None and found[0] > delays._indexes[0] and _real_is_running(delays, key)
 
@@ -68,12 +68,12 @@ _real_lock_key = sessions.lock_key
 
 
 def _ignores_as_of(batch: Any, index: int, command: KvLock) -> Result:
-    """A lock that was judged before its lock-delay began is taken (RC-62)."""
+    """Grant a lock that was validated before a lock-delay began (RC-62)."""
     return _real_lock_key(batch, index, command._replace(as_of=1 << 60))
 
 
 def _takes_over(batch: Any, index: int, command: KvLock) -> Result:
-    """A lock is given to whoever asks for it."""
+    """Grant a lock even if another session holds it."""
     raw = KV + command.key
     record = batch.get(raw)
     pair = None if record is None else decode_key(raw, record)
@@ -82,19 +82,19 @@ def _takes_over(batch: Any, index: int, command: KvLock) -> Result:
     return _real_lock_key(batch, index, command)
 
 
-# -- the registry ---------------------------------------------------------------------------------
+# -- the catalog ----------------------------------------------------------------------------------
 
 
 _real_set = CheckTimers._set
 
 
 def _unheard(timers: CheckTimers, check: Check, *, written: bool) -> None:
-    """A report does not begin a TTL anew (RC-61)."""
+    """Do not reset a check's TTL when the check is updated (RC-61)."""
     _real_set(timers, check, written=False)
 
 
 def _outlives(_batch: Any, _index: int, _node: str, _check_id: str) -> Steps[None]:
-    """Sessions go on when their check turns critical."""
+    """Keep sessions alive when their check turns critical."""
     yield
 
 
@@ -102,7 +102,7 @@ def _outlives(_batch: Any, _index: int, _node: str, _check_id: str) -> Steps[Non
 
 
 def _half_applied(batch: Any, index: int, command: Txn) -> Result:
-    """What went well before the first failure is kept (RC-66)."""
+    """Keep the operations that succeeded before a transaction's first failure (RC-66)."""
     part = batch.fork()
     outcome = finish(txn_apply.evaluate(part, index, command))
     batch.merge(part)
@@ -116,7 +116,7 @@ _real_delete_key = kv.delete_key
 
 
 def _deletes_quietly(batch: Any, index: int, command: KvDelete) -> Result:
-    """Nobody is woken when a key is deleted (RC-65)."""
+    """Do not notify watchers when a key is deleted (RC-65)."""
     told = len(batch.changes)
     result = _real_delete_key(batch, index, command)
     del batch.changes[told:]
@@ -124,7 +124,7 @@ def _deletes_quietly(batch: Any, index: int, command: KvDelete) -> Result:
 
 
 def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
-    """The index of a list forgets what was deleted, and falls (RC-64)."""
+    """Ignore tombstones, so that a list's index can decrease (RC-64)."""
     highest = 0
     start, stop = key_range(KV, prefix)
     for raw, record in self._snapshot.scan(start, stop):
@@ -135,7 +135,7 @@ def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
 
 
 def _parks_later(self: blocking.Blocking, parked: blocking.Parked) -> None:
-    """A query is parked some time after it looked (RC-65)."""
+    """Register a blocking query some time after its read (RC-65)."""
     if not parked.settled:
         self._loop.call_later(0.02, _real_park, self, parked)
 
@@ -144,24 +144,24 @@ _real_park = blocking.Blocking._park
 
 
 def _permits_for_ever(batch: Batch, index: int, command: Permitted) -> Result | Steps[Result]:
-    """Whoever was let in once may write, whatever the rules say by then."""
+    """Apply an authorized write even if the ACLs have changed since."""
     return HANDLERS[type(command.command)](batch, index, command.command)
 
 
 def _finds_any_state(self: Shared, moment: Moment, question: Any) -> Any:
-    """What was made of an older state is given out as the newest (RC-35)."""
+    """Serve a cached response that was built from an older state (RC-35)."""
     return self._responses.get((moment.viewer, question))
 
 
 def _forgets_the_rest(self: blocking.Blocking, consistency: Any, view: Any, error: Any) -> None:
-    """Whoever finds no place in the turn of a wake is never looked at again (RC-65)."""
+    """Drop the woken queries that do not fit in the current iteration's time budget (RC-65)."""
     due = self._due.pop(consistency)
     while due and self._has_time():
         self._look(due.popleft(), view, error)
 
 
 def _changed_keys_only(self: watches.Watches, index: int, key: bytes, tree: bool) -> None:
-    """Watchers of a prefix are not woken by a key under it (RC-65)."""
+    """Do not notify prefix watchers when a key under the prefix changes (RC-65)."""
     if key in self._keys and not tree:
         self._hit[key, False] = (index, self._came)
 

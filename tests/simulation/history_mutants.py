@@ -1,4 +1,4 @@
-"""Deliberate bugs in the window of changes, and in how a feed goes on."""
+"""Planted bugs in the change history and in resuming change feeds."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _real_record = Batch.record
 
 
 def _forgets_trees(batch: Batch, index: int, key: bytes, old: bytes | None, cause: int) -> bool:
-    """What a deleted tree held is not told."""
+    """Record no changes for the keys of a recursive delete."""
     return cause == Cause.DELETE_TREE or _real_record(batch, index, key, old, cause)
 
 
 def _records_every_step(
     batch: Batch, index: int, key: bytes, old: bytes | None, cause: int
 ) -> bool:
-    """The record before the last step of an entry counts, not the one before the entry."""
+    """Record the value before an entry's last step instead of the value before the entry."""
     has_room = _real_record(batch, index, key, old, cause)
     raw = revision_key(key, index)
     if batch.overlay.get(raw):
@@ -35,7 +35,7 @@ def _records_every_step(
 
 
 def _keeps_the_floor(batch: Batch, index: int, command: TrimHistory) -> Result:
-    """A trim does not say where the window begins."""
+    """Do not advance the start of the history when trimming it."""
     floor = batch.history_floor
     result = finish(history.trim_history(batch, index, command))
     batch.history_floor = floor
@@ -46,7 +46,7 @@ _real_wake = Watches.wake
 
 
 def _settles_first(watches: Watches, applied: int = 0) -> None:
-    """Whoever is woken believes that it has seen what woke it."""
+    """Advance the settled index first, so that a woken feed skips the change that woke it."""
     watches.settled = max(watches.settled, applied)
     _real_wake(watches, applied)
 
@@ -55,7 +55,7 @@ _real_changes = history.changes
 
 
 def _goes_on_behind_the_entry(*args: object) -> history.Changes:
-    """A place within an entry is taken for the place behind it."""
+    """Resume after an entry when the position is inside that entry."""
     part = _real_changes(*args)  # type: ignore[arg-type]
     return part._replace(position=history.Position(part.position.index, None))
 

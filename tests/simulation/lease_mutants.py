@@ -1,4 +1,4 @@
-"""Deliberate bugs in what makes a lease safe, and in what a lease trusts: all lead to reads of old values."""
+"""Planted bugs in leader leases and their clock assumptions. All of them cause stale reads."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _real_tick, _real_holds = LeaderLease.tick, LeaderLease.holds
 
 @contextmanager
 def _looks_at_each_tick() -> Iterator[None]:
-    """What held at the last tick is believed of every read until the next one, however late that comes."""
+    """Check the lease once per tick instead of on every read, even if the next tick is late."""
     held: dict[int, bool] = {}
 
     def tick(self: LeaderLease) -> None:

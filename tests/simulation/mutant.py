@@ -1,4 +1,4 @@
-"""What a deliberate bug is, and how it is put in."""
+"""The definition of a planted bug (a mutant) for mutation testing."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ Net = Literal["core", "cluster"]
 
 @dataclass(frozen=True)
 class Mutant:
-    """One deliberate bug."""
+    """A planted bug, and the simulation settings that must detect it."""
 
     name: str
     rule: str
     net: Net
     seeds: int
-    """Within so many seeds, from 1 on, it must be found."""
+    """The bug must be detected within this many seeds, starting at 1."""
     patch: Callable[[], Any]
-    """Makes the context manager that puts it in."""
+    """Returns the context manager that plants the bug."""
     faults: tuple[str, ...] = ()
-    """Cluster net: the faults of its runs, each of weight one; none: what the seed draws."""
+    """Cluster simulation only: the faults to inject, each with weight 1. Default: the seed's."""
     workloads: tuple[str, ...] = ()
-    """Cluster net: who works, each with weight five; none: what the seed draws."""
+    """Cluster simulation only: the workloads to run, each with weight 5. Default: the seed's."""
     undisturbed: bool = False
-    """Cluster net: no faults but the bug, and long commands (``swarm.undisturbed``)."""
+    """Cluster simulation only: run long commands without faults (``swarm.undisturbed``)."""
     by_lease: bool = False
-    """Cluster net: leaders answer reads by lease, and the runs are made for that (``swarm.for_leases``)."""
+    """Cluster simulation only: use settings that stress lease reads (``swarm.for_leases``)."""
     equivalent: str = ""
-    """Why it does no harm, so that nothing can find it; if something does, this is no longer true."""
+    """If set, explains why the mutant is harmless. The test then requires that no seed fails."""
 
 
 def replacing(owner: Any, name: str, value: Any) -> Callable[[], Any]:
-    """Put ``value`` in place of an attribute."""
+    """Return a patch that replaces an attribute with ``value``."""
     return lambda: mock.patch.object(owner, name, value)

@@ -1,7 +1,7 @@
-"""Deliberate bugs: each is put into the running code, and the nets must find it.
+"""Mutation testing: planted bugs that the simulators must detect.
 
-A net that has never caught anything proves nothing. Every entry names the rule that it breaks, the
-net that must find it, and within how many seeds.
+This shows that the checkers are able to fail. Each entry names the rule that the bug violates, the
+simulator that must detect it (the core fuzzer or the cluster simulation), and the seed limit.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ def _counts_learners(core: Core) -> bool:
 
 
 def _counts_itself_early(core: Core) -> bool:
-    """The leader counts what its own disk does not hold yet."""
+    """Count the leader's own entries toward the majority before they are durable."""
     stable = core.log.stable_index
     core.log.stable_index = core.log.last_index
     try:
@@ -137,7 +137,7 @@ _real_append_after = RaftLog.append_after
 
 
 def _always_truncates(log: RaftLog, prev: LogId, entries: tuple[Entry, ...]) -> Index | None:
-    """Cuts off whatever follows the request's end, conflict or not (RC-23)."""
+    """Truncate the log after the request's last entry even without a conflict (RC-23)."""
     matched = _real_append_after(log, prev, entries)
     if matched is not None and log.commit_index <= matched < log.last_index:
         log._truncate(Index(matched + 1))
@@ -148,7 +148,7 @@ _real_handle_append = replication.handle_append
 
 
 def _trusts_commit(core: Core, message: AppendEntries) -> None:
-    """Commits up to the leader's index even where nothing proved that the logs match (RC-25)."""
+    """Adopt the leader's commit index beyond the entries that are known to match (RC-25)."""
     _real_handle_append(core, message)
     core.log.commit_to(min(message.commit_index, core.log.last_index))
 
@@ -157,14 +157,14 @@ def _trusts_commit(core: Core, message: AppendEntries) -> None:
 
 
 def _confirms_alone(core: Core) -> None:
-    """A read round needs nobody (RC-30 c)."""
+    """Confirm a read round without a quorum (RC-30 c)."""
     while core.open_rounds:
         _, index, reads = core.open_rounds.popleft()
         core.confirmed_reads.append((index, reads))
 
 
 def _counts_the_last_quorum(core: Core) -> None:
-    """Whoever confirmed the last round and is asked again counts without an answer (RC-31)."""
+    """Count the previous round's acknowledgements toward the current read round (RC-31)."""
     while core.open_rounds and has_majority(core.membership.voters, core.read_quorum):
         _, index, reads = core.open_rounds.popleft()
         core.confirmed_reads.append((index, reads))
@@ -176,7 +176,7 @@ _real_start_round = read_index.start_round
 
 
 def _reads_before_noop(core: Core) -> None:
-    """Reads do not wait for the term's no-op (RC-22)."""
+    """Serve reads before the term's no-op is committed (RC-22)."""
     start, core.term_start = core.term_start, Index(0)
     try:
         _real_start_round(core)
@@ -198,19 +198,19 @@ _real_ready = rawnode.RawNode.ready
 
 
 def _syncs_nothing(file: Any) -> None:
-    """A sync that returns without having done anything."""
+    """Skip the file sync."""
     file._check()
 
 
 def _saves_nothing(_engine: Any) -> None:
-    """A flush that returns without having done anything."""
+    """Skip the engine flush."""
 
 
 _real_changed = watches.Watches.changed
 
 
 def _sleeps_through_trees(self: watches.Watches, index: int, key: bytes, tree: bool) -> None:
-    """A deleted tree wakes nobody (RC-65)."""
+    """Do not notify watchers of a recursive delete (RC-65)."""
     if not tree:
         _real_changed(self, index, key, tree)
 
@@ -219,18 +219,18 @@ _real_take_readable = pending.PendingRequests.take_readable
 
 
 def _releases_early(pending: pending.PendingRequests, _applied: Index) -> Any:
-    """A read is answered without waiting for the applied index (RC-30 d)."""
+    """Serve a read without waiting for the applied index (RC-30 d)."""
     return _real_take_readable(pending, Index(1 << 60))
 
 
-# -- what members say to each other -----------------------------------------------------------------
+# -- peer messages --------------------------------------------------------------------------------
 
 
 _real_pre_vote_reply = election.handle_pre_vote_reply
 
 
 def _counts_polls(core: Core, message: PreVoteReply) -> None:
-    """A late answer to the poll counts as a vote (RC-16)."""
+    """Count a late pre-vote response as a vote (RC-16)."""
     if core.role is Role.CANDIDATE and message.granted and message.term == core.term:
         core.votes.setdefault(message.sender, True)
         election._tally(core)
@@ -239,7 +239,7 @@ def _counts_polls(core: Core, message: PreVoteReply) -> None:
 
 
 def _heartbeat_commits_all(core: Core, node: NodeId, _progress: Progress) -> None:
-    """A heartbeat carries a commit index beyond what the follower is known to hold (RC-25)."""
+    """Send a heartbeat whose commit index exceeds the follower's match index (RC-25)."""
     core.send(Heartbeat(core.id, node, core.term, core.log.commit_index, core.read_round))
 
 
@@ -247,14 +247,14 @@ _real_truncate = RaftLog._truncate
 
 
 def _keeps_memberships(log: RaftLog, start: Index) -> None:
-    """A membership stays in force although its entry was replaced (RC-42)."""
+    """Keep a membership active after its entry was replaced (RC-42)."""
     kept = list(log._memberships)
     _real_truncate(log, start)
     log._memberships = kept
 
 
 def _believes_old_writes(log: RaftLog, start: Index) -> None:
-    """The completion of a write that was cut off meanwhile still counts (RC-5)."""
+    """Accept the completion of a disk write whose entries have since been truncated (RC-5)."""
     tickets = list(log._pending_writes)
     _real_truncate(log, start)
     log._pending_writes = tickets
@@ -264,7 +264,7 @@ _real_take_committed = RaftLog.take_committed
 
 
 def _applies_unsynced(log: RaftLog, bytes_max: int) -> tuple[Entry, ...]:
-    """Applies what is committed, whether this disk holds it or not (RC-6)."""
+    """Apply committed entries before they are durable locally (RC-6)."""
     stable, log.stable_index = log.stable_index, log.last_index
     try:
         return _real_take_committed(log, bytes_max)
@@ -276,7 +276,7 @@ _real_send = Core.send
 
 
 def _acknowledges_memory(core: Core, message: Message) -> None:
-    """A follower acknowledges what only its memory holds (RC-3)."""
+    """Acknowledge entries before they are durable (RC-3)."""
     if isinstance(message, AppendEntriesReply) and core.is_state_durable:
         core.messages.append(message)
     else:
@@ -284,7 +284,7 @@ def _acknowledges_memory(core: Core, message: Message) -> None:
 
 
 def _offers_at_once(core: Core, node: NodeId, progress: Progress) -> None:
-    """Whoever may lack what is compacted is offered a snapshot, and not asked (RC-27)."""
+    """Offer a snapshot without first probing whether the follower needs it (RC-27)."""
     replication._send_snapshot(core, node, progress, core.log.base.index)
 
 
@@ -294,12 +294,12 @@ _real_accept = replication._accept
 def _acknowledges_its_end(
     core: Core, message: AppendEntries | InstallSnapshot, _matched: Index
 ) -> None:
-    """Acknowledges its log's end instead of what the request proved to match (RC-3)."""
+    """Acknowledge the end of the log instead of the last index known to match (RC-3)."""
     _real_accept(core, message, core.log.last_index)
 
 
 def _snapshot_before_disk(core: Core, message: InstallSnapshot) -> None:
-    """Acknowledges a snapshot before the disk has taken the log's reset (RC-37)."""
+    """Acknowledge a snapshot before the log reset is durable (RC-37)."""
     held, core.held_messages = core.held_messages, core.messages
     try:
         _real_accept_restored(core, message)
@@ -311,7 +311,7 @@ _real_accept_restored = replication._accept_restored
 
 
 def _joins_open_round(core: Core) -> None:
-    """A read joins a round that began before it came (RC-31)."""
+    """Add a read to a round that started before the read arrived (RC-31)."""
     if core.role is Role.LEADER and core.open_rounds:
         core.open_rounds[-1][2].extend(core.waiting_reads)
         core.waiting_reads = []
@@ -322,7 +322,7 @@ _real_drop_leadership = Core._drop_leadership
 
 
 def _answers_when_deposed(core: Core) -> None:
-    """Reads that wait at the end of a leadership are answered instead of failed (RC-32)."""
+    """Serve pending reads on losing leadership instead of failing them (RC-32)."""
     waiting = [*core.waiting_reads, *(read for _, _, reads in core.open_rounds for read in reads)]
     core.waiting_reads = []
     core.open_rounds.clear()
@@ -332,12 +332,12 @@ def _answers_when_deposed(core: Core) -> None:
 
 
 def _matches_anything(log: RaftLog, at: LogId) -> bool:
-    """An append is taken wherever the log is long enough, whatever the term there (RC-24)."""
+    """Accept an append without checking the previous entry's term (RC-24)."""
     return log.base.index <= at.index <= log.last_index
 
 
 def _changes_at_once(core: Core, _new: Membership) -> None:
-    """No guard: changes of membership overlap, and come before the no-op (RC-43)."""
+    """Allow membership changes to overlap and to precede the term's no-op (RC-43)."""
 
 
 # -- the driver, the journal and the store ----------------------------------------------------------
@@ -347,7 +347,7 @@ _real_run = JournalCore.run
 
 
 def _swallows_errors(core: JournalCore, operations: Any) -> None:
-    """A write or sync that failed counts as done (RC-8)."""
+    """Report a failed write or sync as successful (RC-8)."""
     try:
         _real_run(core, operations)
     except DiskFailed:
@@ -358,7 +358,7 @@ _real_engine_write = MemoryEngine.write
 
 
 def _applied_elsewhere(engine: MemoryEngine, batch: Any) -> None:
-    """The applied index is not in the batch of the changes that it stands for (RC-6)."""
+    """Write the applied index separately from the changes that it covers (RC-6)."""
     _real_engine_write(engine, [item for item in batch if item[0] != META_KEY])
 
 
@@ -366,7 +366,7 @@ _real_batch_failed = Forwarder._batch_failed
 
 
 def _retries_unknown(_self: Forwarder, batch: Any, _error: Any) -> Any:
-    """A forwarded write without an answer is sent again (RC-59)."""
+    """Retry a forwarded write whose outcome is unknown (RC-59)."""
     return batch
 
 
@@ -374,7 +374,7 @@ _real_compact = Upkeep._compact
 
 
 def _drops_unflushed(self: Upkeep, now: float) -> None:
-    """The log forgets what the engine has not flushed yet (RC-39)."""
+    """Compact entries that the engine has not flushed yet (RC-39)."""
     node = self._node
     log = node.raft.log
     if (
@@ -391,7 +391,7 @@ _real_open = raft_log.RaftLog.open
 def _notes_the_end_first(
     self: JournalCore, hard_state: HardState | None, entries: list[Entry]
 ) -> None:
-    """A crash before the sync then looks like damage (RC-71)."""
+    """Record the log's end before syncing, so that a crash looks like corruption (RC-71)."""
     if entries:
         sequence, offset = self._log.end
         offset += sum(size for _, size in raft_log._frames(entries))
@@ -402,12 +402,12 @@ def _notes_the_end_first(
 def _believes_any_end(
     fs: FileSystem, directory: str, _synced: LogEnd
 ) -> tuple[raft_log.RaftLog, list[Entry]]:
-    """Frames that read as zeros were never finished, whatever was noted of them (RC-71)."""
+    """Treat zeroed frames as torn writes even if they were recorded as synced (RC-71)."""
     return _real_open(fs, directory)
 
 
 def _same_id_again(_self: Simulation, name: str) -> str:
-    """A node whose volume was lost votes under its old id (RC-49)."""
+    """Reuse a node's old ID after its volume was lost (RC-49)."""
     return f"{name}.1"
 
 
@@ -416,7 +416,7 @@ def _same_id_again(_self: Simulation, name: str) -> str:
 
 @contextmanager
 def _no_noop() -> Iterator[None]:
-    """A new leader appends no entry of its own term, and reads do not wait (RC-22)."""
+    """Skip the new leader's no-op entry, and serve reads without it (RC-22)."""
     real = raft_core.Core.append
 
     def append(core: Core, items: Any) -> Any:
@@ -595,8 +595,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "core",
         100,
         replacing(replication, "_accept", _acknowledges_its_end),
-        equivalent="a leader searches down to the last common entry and sends what follows it, so the "
-        "first request that a follower accepts in a term ends whatever it had beyond",
+        equivalent="a leader backtracks to the last common entry and sends the rest, so the "
+        "first request that a follower accepts in a term replaces its divergent tail",
     ),
     Mutant(
         "acknowledge a snapshot before the reset",
@@ -712,23 +712,23 @@ MUTANTS: tuple[Mutant, ...] = (
 )
 
 
-_CLUMSY = (TypeError, AttributeError, NameError, ImportError)
-"""What a bug put in wrongly raises: then nothing was found, and the entry must be mended."""
+_BROKEN_MUTANT_ERRORS = (TypeError, AttributeError, NameError, ImportError)
+"""Exceptions that indicate a broken mutant rather than a detected bug."""
 
 
 class Found(NamedTuple):
-    """How a bug showed itself."""
+    """The seed that detected a planted bug, and the resulting failure."""
 
     seed: int
     how: str
 
 
 FOUND_BY = Path(__file__).with_name("found_by.json")
-"""The seed that found each bug last: tried first, since it mostly does so again."""
+"""The seed that last detected each bug. It is tried first, because it usually still does."""
 
 
 def find(mutant: Mutant) -> Found | None:
-    """A seed that fails with the bug put in; None: none did."""
+    """Return a seed that fails with the bug planted, or None if all seeds pass."""
     known = json.loads(FOUND_BY.read_text()).get(mutant.name, 1)
     with mutant.patch():
         for seed in dict.fromkeys((known, *range(1, mutant.seeds + 1))):
@@ -737,9 +737,9 @@ def find(mutant: Mutant) -> Found | None:
                     CoreFuzz(seed).run()
                 else:
                     _cluster(mutant, seed).run()
-            except _CLUMSY:
+            except _BROKEN_MUTANT_ERRORS:
                 raise
-            except Exception as error:  # noqa: BLE001  # whatever else shows it has found it
+            except Exception as error:  # noqa: BLE001  # any other failure is a detection
                 return Found(seed, f"{type(error).__name__}: {error}".split("\n")[0])
     return None
 
@@ -760,7 +760,7 @@ def _cluster(mutant: Mutant, seed: int) -> Simulation:
 
 
 def table(found: dict[str, Found | None]) -> list[str]:
-    """A Markdown table: every deliberate bug, the rule it breaks, and the seeds it took."""
+    """Return a Markdown table of the planted bugs, their rules and the seeds that detected them."""
     lines = ["| Deliberate bug | Rule | Net | Seeds needed | Allowed |", "|---|---|---|---|---|"]
     for mutant in MUTANTS:
         if mutant.name in found:
@@ -775,7 +775,7 @@ def table(found: dict[str, Found | None]) -> list[str]:
 
 
 def main(names: list[str]) -> int:
-    """Try the named bugs, or all, and note which seeds found them; 0 when each was found."""
+    """Run the named mutants (default: all) and update ``found_by.json``. Return 0 on success."""
     found: dict[str, Found | None] = {}
     for mutant in MUTANTS:
         if not names or mutant.name in names:

@@ -1,4 +1,4 @@
-"""The faults: one kind strikes after the other, as the seed's mix says, and passes after a while."""
+"""The nemesis injects temporary faults, one after another, from the seed's fault mix."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Copy(NamedTuple):
-    """A volume as it was at one moment."""
+    """A point-in-time copy of a volume."""
 
     node_id: NodeId
     boot: int
@@ -32,25 +32,25 @@ class Copy(NamedTuple):
 
 
 class Nemesis:
-    """What goes wrong in one seed."""
+    """Injects the faults of one seed."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
         self.rng = derive(sim.seed, "nemesis")
         self.dns = ""
-        """How discovery is broken for everybody at the moment."""
+        """The current cluster-wide discovery failure mode, or an empty string."""
         self.removing: set[str] = set()
-        """Machines that an operator is removing."""
+        """Names of the nodes whose removal is in progress."""
         self.replicas = sim.swarm.size
-        """How many pods their StatefulSet is to have."""
+        """The StatefulSet's desired replica count."""
         self.copies: dict[str, Copy] = {}
-        """Of volumes, by machine."""
+        """Volume copies by node name."""
         self.had_absence = False
         self.twins: list[SimNode] = []
-        """Processes that were started on copies."""
+        """Processes that were started on cloned volumes."""
 
     def strike(self) -> None:
-        """One fault, and then the next one after a while."""
+        """Inject one fault and schedule the next."""
         if not self.sim.faults_on:
             return
         swarm, rng = self.sim.swarm, self.rng
@@ -100,9 +100,9 @@ class Nemesis:
 
     def _cut(self, pairs: set[tuple[str, str]]) -> None:
         self.sim.network.cuts |= pairs
-        self.sim.world.after(self.rng.choice((0.2, 1.0, 3.0, 6.0)), self._mend, pairs)
+        self.sim.world.after(self.rng.choice((0.2, 1.0, 3.0, 6.0)), self._heal_partition, pairs)
 
-    def _mend(self, pairs: set[tuple[str, str]]) -> None:
+    def _heal_partition(self, pairs: set[tuple[str, str]]) -> None:
         self.sim.network.cuts -= pairs
         self.sim.network.healed()
 
@@ -148,7 +148,7 @@ class Nemesis:
         self._cut({(self.rng.choice(hosts), self.rng.choice(hosts))})
 
     def _fault_absence(self) -> None:
-        """One machine is cut off, and misses tens of thousands of short writes. Once in a seed."""
+        """Partition one node while tens of thousands of small writes commit. Runs once per seed."""
         leader, membership = self.sim.leader(), self._membership()
         if self.had_absence or leader is None or membership is None:
             return
@@ -158,15 +158,18 @@ class Nemesis:
             away = self.rng.choice(others).name
             cut = {pair for host in self._hosts() for pair in ((host, away), (away, host))}
             self.sim.network.cuts |= cut
-            self._write_short(self.rng.randint(9_000, 25_000), cut)
+            self._write_small_entries(self.rng.randint(9_000, 25_000), cut)
 
-    def _write_short(self, missing: int, cut: set[tuple[str, str]]) -> None:
-        """So many, whoever leads; then the cut is mended, and what stalled at it is lost."""
+    def _write_small_entries(self, missing: int, cut: set[tuple[str, str]]) -> None:
+        """Send ``missing`` small writes to the current leader, then heal the partition.
+
+        Frames that were stalled by the partition are dropped.
+        """
         if not missing or not self.sim.faults_on:
             for connection in list(self.sim.network.connections):
                 if (connection.dialler.host, connection.listener.host) in cut:
                     connection.abort("silent for too long")
-            self._mend(cut)
+            self._heal_partition(cut)
             return
         leader = self.sim.leader()
         count = min(missing, 1000) if leader is not None else 0
@@ -179,7 +182,7 @@ class Nemesis:
 
         if leader is not None:
             self.sim.world.after(0.0, write, clock=leader.clock)
-        self.sim.world.after(0.05, self._write_short, missing - count, cut)
+        self.sim.world.after(0.05, self._write_small_entries, missing - count, cut)
 
     def _fault_clog(self) -> None:
         hosts = self._hosts()
@@ -192,12 +195,12 @@ class Nemesis:
         self.sim.world.after(self.rng.uniform(0.2, 2.0), self.calm)
 
     def calm(self) -> None:
-        """The weather that the seed drew, or none at all once the faults have ended."""
+        """Restore the seed's network conditions, or a perfect network in the liveness phase."""
         calm = self.sim.swarm.weather if self.sim.faults_on else Weather(delay_max=0.002)
         self.sim.network.weather = replace(calm)
 
     def _fault_disk_error(self) -> None:
-        """The disk fails; the process must stop, and comes back on a disk that works again."""
+        """Inject I/O errors. The process must stop, and is restarted on a repaired disk."""
         up = self.sim.up()
         if not up:
             return
@@ -211,7 +214,7 @@ class Nemesis:
         self.sim.world.after(self.rng.uniform(0.1, 1.0), self._repair_disk, node)
 
     def _fault_full_disk(self) -> None:
-        """No space left for a while. Serving on is fine, and so is stopping; losing data is not."""
+        """Fill the disk temporarily. The node may continue or stop, but must not lose data."""
         up = self.sim.up()
         if up:
             node = self.rng.choice(up)
@@ -220,7 +223,7 @@ class Nemesis:
             self.sim.world.after(self.rng.uniform(0.1, 2.0), self._repair_disk, node)
 
     def _fault_full_volume(self) -> None:
-        """Others fill volumes; the nodes notice it in time, and take no data, or no entries (RC-70)."""
+        """Report volumes as full or nearly full, so that nodes reject entries or writes (RC-70)."""
         up = [node for node in self.sim.up() if node.build.is_current]
         filled = self.rng.sample(up, self.rng.randint(0, len(up)))
         for node in filled:
@@ -231,13 +234,13 @@ class Nemesis:
         self.sim.world.after(self.rng.choice((0.3, 3.0, 8.0)), self.free_volumes, filled)
 
     def free_volumes(self, nodes: list[SimNode]) -> None:
-        """There is room again."""
+        """Clear the low-space condition on the given nodes."""
         for node in nodes:
             if node.replica is not None and node.build.is_current:
                 node.replica.write_refusal, node.replica.is_volume_full = "", False
 
     def _fault_bit_flip(self) -> None:
-        """One bit decays while the process is down: it is repaired, unread or noticed (RC-71)."""
+        """Flip one bit while a node is down. It must be repaired, unused or detected (RC-71)."""
         membership = self._membership()
         if membership is None or len(membership.voters) < 3:
             return
@@ -253,7 +256,7 @@ class Nemesis:
 
     def _repair_disk(self, node: SimNode) -> None:
         if not self.sim.faults_on:
-            return  # healed with everything else
+            return  # The liveness phase repairs all disks.
         node.repair()
         node.kill(self.rng.random() < 0.5)
         node.expects_fatal = False
@@ -276,7 +279,7 @@ class Nemesis:
             leader.replica.transfer_leadership(None, lambda _value, _error: None)
 
     def _fault_stop(self) -> None:
-        """SIGTERM, and a start afterwards."""
+        """Shut a node down gracefully, as on SIGTERM, and restart it."""
         up = [n for n in self.sim.up() if n.replica and not n.replica.departure.is_under_way]
         if not up:
             return
@@ -295,9 +298,9 @@ class Nemesis:
         replica.stop(exited)
 
     def _fault_version(self) -> None:
-        """A machine goes on with another version: upgraded, or taken back.
+        """Upgrade or downgrade a node.
 
-        Once the level has been raised nobody should be taken back; who tries is refused.
+        After the feature level was raised, a downgrade is unsupported and the node must be rejected.
         """
         up = self.sim.up()
         is_too_late = self.sim.bench.oracle.level() and self.rng.random() < 0.8
@@ -308,20 +311,23 @@ class Nemesis:
             node.change_version(released() if node.build.is_current else CURRENT)
 
     def _membership(self) -> Membership | None:
-        """The newest committed membership, when it is in full order: then one voter may be lost."""
+        """Return the committed membership if it is stable and all voters are up, or else None.
+
+        Only then is it safe to lose a voter.
+        """
         membership = self.sim.invariants.membership
         leader = self.sim.leader()
         if membership is None or leader is None or leader.replica is None:
             return None
         raft = leader.replica.raft
-        # A voter on an old copy of its volume is as good as lost, though it was not noticed yet.
+        # A voter on a rolled-back volume counts as lost, even before the cluster detects it.
         present = {node.node_id for node in self.sim.up() if not node.outdated}
         if raft.membership != membership or membership.learners or self.removing:
             return None
         return membership if membership.voters <= present else None
 
     def _fault_wipe(self) -> None:
-        """A volume is lost: a new incarnation under the old name (RC-49)."""
+        """Wipe a volume. The node returns as a new incarnation with the same name (RC-49)."""
         membership = self._membership()
         if membership is None or len(membership.voters) < 3:
             return
@@ -333,10 +339,10 @@ class Nemesis:
         self._restart_later(node)
 
     def _fault_roll_back(self) -> None:
-        """An old copy of a volume is brought back, or one is taken for later (RC-54).
+        """Roll a volume back to an earlier copy, or take a copy for later (RC-54).
 
-        Only when every other voter knows, durably, of a newer process than the copy can start: what is
-        not known to anybody cannot be noticed.
+        A rollback is only detectable, and so only injected, if every other voter has durably recorded a
+        later boot than the copy's.
         """
         membership = self._membership()
         if membership is None or len(membership.voters) < 3:
@@ -357,7 +363,7 @@ class Nemesis:
             self._restart_later(node)
 
     def _is_known(self, node_id: NodeId | None, boot: int, membership: Membership) -> bool:
-        """Whether all other voters keep in mind that they have heard of this process."""
+        """Return whether all other voters have recorded this boot of the node."""
         others = [n for n in self.sim.up() if n.node_id in membership.voters - {node_id}]
         return all(
             n.replica is not None
@@ -369,7 +375,7 @@ class Nemesis:
         )
 
     def _fault_clone(self) -> None:
-        """A copy of a running node's volume is started on another machine (RC-52)."""
+        """Start a second process on a copy of a running node's volume (RC-52)."""
         membership = self._membership()
         if membership is None or len(membership.voters) < 3:
             return
@@ -389,7 +395,7 @@ class Nemesis:
             self.sim.world.after(self.rng.uniform(1.0, 5.0), twin.kill, False)
 
     def _fault_misdirect(self) -> None:
-        """While a process is down, one sector of a file lands in the place of another (RC-71)."""
+        """Overwrite one sector with another while a node is down (RC-71)."""
         membership = self._membership()
         if membership is None or len(membership.voters) < 3:
             return
@@ -409,14 +415,14 @@ class Nemesis:
         self._restart_later(node)
 
     def _fault_lost_writes(self) -> None:
-        """While a process is down, its disk forgets the log's last writes, synced ones too (RC-71)."""
+        """Drop the last log writes, including synced ones, while a node is down (RC-71)."""
         membership = self._membership()
         if membership is None or len(membership.voters) < 3:
             return
         node = self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
         node.kill(True)
         files = node.disk.files()
-        end = _noted_end(files)
+        end = _synced_end(files)
         for path, data in sorted(files.items()):
             if path.endswith(".seg") and SegmentHeader.decode(data, path).sequence == end.sequence:
                 at = (end.offset - 1) // SECTOR * SECTOR
@@ -426,7 +432,7 @@ class Nemesis:
         self._restart_later(node)
 
     def _fault_wipe_crash(self) -> None:
-        """A volume is lost, and in the same moment other processes die (RC-49)."""
+        """Wipe a volume and crash other nodes at the same time (RC-49)."""
         before = set(self.sim.up())
         self._fault_wipe()
         lost = before - set(self.sim.up())
@@ -436,7 +442,7 @@ class Nemesis:
                     self._down_for(node, power_lost=self.rng.random() < 0.5)
 
     def _fault_remove(self) -> None:
-        """Scale down: an operator removes a member for good; its volume stays."""
+        """Scale down: remove a member as an operator would, and keep its volume."""
         membership = self._membership()
         if membership is None or len(membership.voters) < 2:
             return
@@ -456,7 +462,7 @@ class Nemesis:
         asked.remove_member(target, answered)
 
     def _fault_grow(self) -> None:
-        """Scale up: start a machine that does not run, maybe on a stale volume (RC-51)."""
+        """Scale up: start a stopped machine, possibly on a stale volume (RC-51)."""
         down = [node for node in self.sim.nodes if not node.is_up]
         if down and self.sim.invariants.frontier:
             node = self.rng.choice(down)
@@ -464,7 +470,7 @@ class Nemesis:
             self.sim.start(node)
 
     def _fault_scale(self) -> None:
-        """The StatefulSet gets another size: pods are started, stopped in parallel, or die unasked."""
+        """Resize the StatefulSet. Pods start, or are terminated or killed in parallel."""
         sim, rng = self.sim, self.rng
         self.replicas = rng.randint(0 if rng.random() < 0.1 else 1, len(sim.nodes))
         sim.trace(f"scaled to {self.replicas}")
@@ -481,7 +487,7 @@ class Nemesis:
                     node.kill(rng.random() < 0.5)
 
     def _terminate(self, node: SimNode) -> None:
-        """SIGTERM to a pod that is one too many; it is killed when its grace is over."""
+        """Send SIGTERM to a surplus pod, and kill it after the grace period."""
         replica, life = node.replica, node.life
         if replica is None or replica.departure.is_under_way:
             return
@@ -489,26 +495,26 @@ class Nemesis:
         def gone() -> None:
             if node.life == life and node.is_up:
                 node.kill(False)
-                self.sim.world.after(0.1, self.sim.start, node)  # if it is wanted again by then
+                self.sim.world.after(0.1, self.sim.start, node)  # No effect while it is retired.
 
         replica.stop(lambda: self.sim.world.after(0.0, gone))
         self.sim.world.after(12.0, gone)
 
     def scale_back(self) -> None:
-        """The faults have ended: everybody is wanted again, so that a lost majority comes back too."""
+        """Scale back up to all machines, so that a lost majority also returns."""
         if "scale" in self.sim.swarm.faults:
             self.replicas = len(self.sim.nodes)
             for node in self.sim.nodes:
                 node.retired = False
 
     def _fault_move(self) -> None:
-        """Everybody restarts with a new address (RC-53)."""
+        """Restart every node with a new address (RC-53)."""
         for node in self.sim.up():
             node.address_generation += 1
             self._down_for(node, power_lost=False)
 
     def _fault_clock_rate(self) -> None:
-        """A running clock gets faster or slower."""
+        """Change the rate of a running clock."""
         up = self.sim.up()
         if up:
             node = self.rng.choice(up)
@@ -518,7 +524,7 @@ class Nemesis:
             node.clock.run_at(node.rate)
 
     def _fault_clock_step(self) -> None:
-        """A clock jumps ahead: seconds, or the minutes of a suspended machine."""
+        """Step a clock forward by seconds, or by minutes as after a suspend."""
         up = self.sim.up()
         if up:
             clock = self.rng.choice(up).clock
@@ -527,9 +533,10 @@ class Nemesis:
             self.sim.bench.clock_steps.append((self.sim.world.now, clock.name))
 
     def _usurp(self, way: Callable[[SimNode, SimNode, float], None]) -> None:
-        """Somebody wants to lead, and its only hope is a follower that still hears the leader.
+        """Attack the leader lease with a candidate that needs the vote of the last connected follower.
 
-        Then the leader loses that one, too, in a moment in which a promise is easily forgotten: ``way``.
+        ``way`` then separates the leader from that follower at a moment when a faulty implementation
+        would forget the lease.
         """
         leader = self.sim.leader()
         others = [node for node in self.sim.up() if node is not leader]
@@ -544,39 +551,39 @@ class Nemesis:
         timeout_s = settings.election_ticks * settings.tick_s
 
         def strike() -> None:
-            """Shortly before it asks again."""
+            """Wait until the candidate is about to campaign again."""
             core = usurper.replica.raft._core if usurper.replica is not None else None
             if core is not None and core.timeout - core.elapsed > core.config.election_ticks / 4:
                 self.sim.world.after(self.sim.swarm.tick_s, strike)
             else:
                 way(leader, last, timeout_s)
-                self.sim.world.after(4 * timeout_s, self._mend, cut)
+                self.sim.world.after(4 * timeout_s, self._heal_partition, cut)
 
         self.sim.world.after(2 * timeout_s, strike)
 
     def _fault_usurp_restart(self) -> None:
-        """The follower restarts within its promise."""
+        """Restart the follower while the lease that it granted is still valid."""
 
         def way(leader: SimNode, last: SimNode, timeout_s: float) -> None:
-            self._part(leader, last, timeout_s)
+            self._partition_pair(leader, last, timeout_s)
             last.kill(False)
             self.sim.start(last)
 
         self._usurp(way)
 
     def _fault_usurp_delay(self) -> None:
-        """What the follower has said reaches the leader late."""
+        """Delay the follower's responses to the leader."""
 
         def way(leader: SimNode, last: SimNode, timeout_s: float) -> None:
             late = self.sim.world.now + 0.9 * timeout_s
             self.sim.network.clogs[last.name, leader.name] = late
             soon = 2 * self.sim.swarm.heartbeat_ticks * self.sim.swarm.tick_s
-            self.sim.world.after(soon, self._part, leader, last, timeout_s)
+            self.sim.world.after(soon, self._partition_pair, leader, last, timeout_s)
 
         self._usurp(way)
 
     def _fault_usurp_pause(self) -> None:
-        """The leader's process is suspended."""
+        """Pause the leader's process."""
 
         def way(leader: SimNode, _last: SimNode, timeout_s: float) -> None:
             if leader.clock is not None:
@@ -585,62 +592,62 @@ class Nemesis:
 
         self._usurp(way)
 
-    def _part(self, one: SimNode, other: SimNode, timeout_s: float) -> None:
+    def _partition_pair(self, one: SimNode, other: SimNode, timeout_s: float) -> None:
         cut = {(one.name, other.name), (other.name, one.name)}
         self.sim.network.cuts |= cut
-        self.sim.world.after(4 * timeout_s, self._mend, cut)
+        self.sim.world.after(4 * timeout_s, self._heal_partition, cut)
 
     def _break_dns(self, how: str) -> None:
         self.dns = how
-        self.sim.world.after(self.rng.uniform(0.5, 6.0), self._mend_dns, how)
+        self.sim.world.after(self.rng.uniform(0.5, 6.0), self._repair_dns, how)
 
-    def _mend_dns(self, how: str) -> None:
+    def _repair_dns(self, how: str) -> None:
         if self.dns == how:
             self.dns = ""
 
     def _fault_dns_empty(self) -> None:
-        """Every answer is empty (RC-56)."""
+        """Make discovery return no addresses (RC-56)."""
         self._break_dns("empty")
 
     def _fault_dns_partial(self) -> None:
-        """Every answer lacks half of the machines."""
+        """Make discovery omit half of the machines."""
         self._break_dns("partial")
 
     def _fault_dns_stale(self) -> None:
-        """Answers name where machines listened in their life before."""
+        """Make discovery return each machine's previous address."""
         self._break_dns("stale")
 
     def _fault_dns_failing(self) -> None:
-        """No answers but errors."""
+        """Make every discovery lookup fail."""
         self._break_dns("failing")
 
     def _fault_double_burst(self) -> None:
-        """Nearly every Raft message arrives twice, in any order (RC-27)."""
+        """Duplicate and reorder nearly all Raft messages (RC-27)."""
         weather = self.sim.network.weather
         weather.double, weather.reorder = 0.9, True
         self.sim.world.after(self.rng.uniform(0.2, 3.0), self.calm)
 
     def _fault_delay_long(self) -> None:
-        """A tenth of the messages is late by many election time-outs, and overtaken (RC-27)."""
+        """Delay a tenth of the messages by many election timeouts, and reorder them (RC-27)."""
         weather = self.sim.network.weather
         weather.slow, weather.slow_max, weather.reorder = 0.1, 10.0, True
         self.sim.world.after(self.rng.uniform(0.2, 3.0), self.calm)
 
 
-def _noted_end(files: dict[str, bytes]) -> LogEnd:
-    """How far a volume says that its log was synced."""
+def _synced_end(files: dict[str, bytes]) -> LogEnd:
+    """Return the synced end of the log, as recorded in the hard state."""
     return max(log_end_noted(data) for name, data in files.items() if name.endswith("hard_state"))
 
 
 def _is_log_tail(files: dict[str, bytes], path: str, at: int) -> bool:
-    """Whether nothing on the disk tells zeros there from a last write that a crash cut off (RC-71).
+    """Return whether zeros at this offset are indistinguishable from a torn last write (RC-71).
 
-    That is so for the newest frame, and those that share its sectors, until the journal notes at rest
-    how far it was synced (``kvnode/disk/DESIGN.md``, "Torn or damaged?").
+    This applies to the last frame and to frames that share its sectors, until the idle journal records
+    the synced position. See ``kvnode/disk/DESIGN.md``.
     """
     if not path.endswith(".seg"):
         return False
     header = SegmentHeader.decode(files[path], path)
-    if LogEnd(header.sequence, at) < _noted_end(files):
+    if LogEnd(header.sequence, at) < _synced_end(files):
         return False
     return at + SECTOR > scan(files[path], header, path).last

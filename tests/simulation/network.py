@@ -1,13 +1,13 @@
-"""The network between simulated nodes: ``kvnode.ports.Transport`` on virtual time.
+"""The simulated network: an implementation of ``kvnode.ports.Transport`` on virtual time.
 
-It behaves as ``kvnode.transport`` does over TCP, and judges introductions with the same functions:
-one dialled connection per direction and peer with an urgent and an ordered lane, introductions judged
-by both ends, requests with three outcomes, snapshot streams with back-pressure. A cut stalls what is
-under way; it arrives when the cut heals, or is lost with the connection when that takes too long.
+It models ``kvnode.transport`` over TCP and uses the same handshake validation. Each peer has one
+outgoing connection with an urgent lane and an ordered lane. Requests succeed, fail or have an unknown
+outcome, and snapshot streams have backpressure. A partition stalls frames until it heals, or until the
+connection times out and they are lost.
 
-On top of what TCP can do, a seed may ask for Raft messages that are lost, doubled and overtaken, which
-no handler may notice (RC-27). Everything goes through the real framing with all its bounds, those of the
-version that the receiver runs: what it refuses breaks the connection.
+Beyond TCP's behaviour, a seed may drop, duplicate and reorder Raft messages, which every handler must
+tolerate (RC-27). Frames pass through the real framing code and limits of the receiver's build. A
+rejected frame closes the connection.
 """
 
 from __future__ import annotations
@@ -47,18 +47,18 @@ from tests.simulation.clock import Event, NodeClock, World
 
 Unpack = Callable[[bytes], tuple[Any, ...]]
 REPEATED_BYTES_MAX = 200
-"""Frames up to this size may come again, byte for byte."""
+"""Frames below this size often repeat exactly, so their decoded form is cached."""
 REPEATED_MAX = 1000
 
 
 def over_the_wire(value: Any) -> Any:
-    """What arrives of plain data: arrays become tuples, and what cannot be packed raises."""
+    """Encode and decode a value. Lists become tuples, and unsupported types raise an error."""
     return unpack_frame(pack_payload((RAFT, value))[HEADER_BYTES:])[1]
 
 
 @dataclass
 class Weather:
-    """How a network behaves; times in seconds, probabilities per frame."""
+    """Network conditions. Times are in seconds and probabilities are per frame."""
 
     delay_min: float = 0.0002
     delay_max: float = 0.002
@@ -66,40 +66,39 @@ class Weather:
     """Probability that a frame takes up to ``slow_max`` instead."""
     slow_max: float = 0.5
     loss: float = 0.0
-    """Raft frames only."""
+    """Probability that a Raft frame is dropped."""
     double: float = 0.0
-    """Raft frames only."""
+    """Probability that a Raft frame is duplicated."""
     reorder: bool = False
-    """Raft frames may overtake each other."""
+    """Whether Raft frames may be reordered."""
     breaks: float = 0.0
     """Probability that the connection breaks at a frame."""
     silence: float = 3.0
-    """A cut this long kills the connections across it."""
+    """Duration of a partition after which connections across it time out."""
 
 
 class Network:
-    """Who can reach whom."""
+    """Tracks endpoints, connections and partitions."""
 
     def __init__(self, world: World, rng: random.Random) -> None:
         self.world = world
         self.rng = rng
         self.weather = Weather()
         self.endpoints: dict[str, SimTransport] = {}
-        """Address -> who listens there now."""
+        """Maps each address to the transport that listens on it."""
         self.cuts: set[tuple[str, str]] = set()
-        """(from, to) pairs of hosts; nothing passes in that direction."""
+        """The (source, destination) host pairs that are partitioned in that direction."""
         self.clogs: dict[tuple[str, str], float] = {}
-        """(from, to) -> everything sent before that moment arrives after it."""
+        """For each (source, destination) pair, the time until which frames are held back."""
         self.frames = 0
         self.connections: dict[Connection, None] = {}
         self._decoded: dict[tuple[Unpack, bytes], tuple[Message, ...]] = {}
 
     def decode(self, unpack: Unpack, frame: bytes) -> tuple[Message, ...]:
-        """The messages in a frame. Most are the heartbeats of quiet clusters, the same again and again: what
-        was made of such bytes once is made of them always.
+        """Decode the messages in a frame. Small frames, mostly identical heartbeats, are cached.
 
         Raises:
-            RemoteProtocolError: The version whose ``unpack`` it is refuses it.
+            RemoteProtocolError: The receiver's ``unpack`` rejects the frame.
         """
         known = self._decoded.get((unpack, frame))
         if known is None:
@@ -111,11 +110,11 @@ class Network:
         return known
 
     def passes(self, start: str, to: str) -> bool:
-        """Whether the direction is open now."""
+        """Return whether frames can currently travel from ``start`` to ``to``."""
         return start == to or (start, to) not in self.cuts
 
     def delay(self, start: str, to: str) -> float:
-        """How long the next frame takes."""
+        """Return a random latency for the next frame."""
         weather, rng = self.weather, self.rng
         low, high = weather.delay_min, weather.delay_max
         if weather.slow and rng.random() < weather.slow:
@@ -126,25 +125,25 @@ class Network:
         return took
 
     def healed(self) -> None:
-        """Cuts changed: what stalled goes on where the way is open again."""
+        """Resume stalled frames on links that are no longer partitioned."""
         for connection in list(self.connections):
             connection.resume()
 
     def hurry(self) -> None:
-        """The faults are over: what is still to come seconds late breaks off, and is dialled again."""
+        """Abort connections with long-delayed frames when faults end, so that they are redialled."""
         for connection in list(self.connections):
             if connection.last_arrival() > self.world.now + 0.5:
                 connection.abort("too slow")
 
     def host_down(self, transport: SimTransport) -> None:
-        """A process ended: the other ends notice after a while."""
+        """Abort the connections of an exited process. Its peers notice after a delay."""
         for connection in list(self.connections):
             if transport in (connection.dialler, connection.listener):
                 connection.abort("the other process ended")
 
 
 class Connection:
-    """An established connection; ``dialler`` opened it. Two ordered lanes per direction."""
+    """An established connection, opened by ``dialler``, with two FIFO lanes per direction."""
 
     def __init__(
         self, network: Network, dialler: SimTransport, listener: SimTransport, lane: Lane
@@ -167,15 +166,15 @@ class Connection:
         network.connections[self] = None
 
     def last_arrival(self) -> float:
-        """When the last frame that is under way in order is going to arrive."""
+        """Return the arrival time of the last in-order frame."""
         return max(self._last.values(), default=0.0)
 
     def other(self, end: SimTransport) -> SimTransport:
-        """The other end."""
+        """Return the opposite end of the connection."""
         return self.listener if end is self.dialler else self.dialler
 
     def hello_of(self, end: SimTransport) -> Hello:
-        """How an end introduced itself last."""
+        """Return the latest ``Hello`` sent by ``end``."""
         return self.dialler_hello if end is self.dialler else self.listener_hello
 
     def transmit(
@@ -223,7 +222,7 @@ class Connection:
             arrive()
 
     def _watch(self, start: SimTransport) -> None:
-        """Nothing gets through: the connection dies if that lasts."""
+        """Start the timeout that aborts a stalled connection."""
         if start not in self._deaths:
             silence = self.network.weather.silence * self.network.rng.uniform(0.8, 1.5)
             self._deaths[start] = self.network.world.after(silence, self._die, start)
@@ -233,7 +232,7 @@ class Connection:
             self.abort("silent for too long")
 
     def resume(self) -> None:
-        """Send what stalled where the way is open again, in order."""
+        """Deliver stalled frames in order on lanes that are no longer partitioned."""
         for key in list(self._stalled):
             start, urgent = key
             if self.network.passes(start.host, self.other(start).host):
@@ -246,7 +245,7 @@ class Connection:
                 del self._deaths[start]
 
     def abort(self, reason: str) -> None:
-        """Break it. Each end learns of it in a turn of its own."""
+        """Close the connection. Each end is notified in a separate event."""
         if not self.is_open:
             return
         self.is_open = False
@@ -274,7 +273,7 @@ class Connection:
             callback()
 
     def request(self, method: str, payload: Any, timeout_s: float, done: Done[Any]) -> None:
-        """Ask the listener; ``done`` is called once."""
+        """Send a request to the listener. ``done`` is called exactly once."""
         try:
             sent = over_the_wire(payload)
         except LocalProtocolError as error:
@@ -296,7 +295,7 @@ class Connection:
 
         def answer(value: Any, error: KvnodeError | None) -> None:
             nonlocal answered
-            assert not answered, f"{method} was answered twice"
+            assert not answered, f"{method} got two responses"
             answered = True
             packed = None
             if error is None:
@@ -329,7 +328,7 @@ class Connection:
 
 
 class _Peer:
-    """One peer that a transport stays connected with."""
+    """A peer to which the transport maintains a connection."""
 
     def __init__(self, owner: SimTransport, node_id: NodeId, addresses: tuple[str, ...]) -> None:
         self.owner = owner
@@ -341,7 +340,7 @@ class _Peer:
         self._timer: Event | None = owner.clock.call_soon(self.dial)
 
     def dial(self) -> None:
-        """Try every address."""
+        """Dial all of the peer's addresses."""
         self._timer = None
         if self.closed or self.connection is not None:
             return
@@ -373,20 +372,20 @@ class _Peer:
         self._timer = self.owner.clock.call_later(delay, self.dial)
 
     def nudge(self) -> None:
-        """It lives: do not wait."""
+        """Skip the backoff, because the peer is known to be up."""
         if self.connection is None and self._timer is not None:
             self._timer.cancel()
             self._timer = self.owner.clock.call_soon(self.dial)
 
     def close(self) -> None:
-        """No longer a peer."""
+        """Disconnect and stop redialling."""
         self.closed = True
         if self.connection is not None:
             self.connection.abort("no longer a peer")
 
 
 class SimTransport:
-    """``kvnode.ports.Transport`` for one life of one node."""
+    """Implements ``kvnode.ports.Transport`` for one simulated process."""
 
     def __init__(
         self,
@@ -399,7 +398,7 @@ class SimTransport:
     ) -> None:
         self.network = network
         self.unpack = unpack
-        """Of the version that this process runs."""
+        """The frame decoder of the build that this process runs."""
         self.host = host
         self.clock = clock
         self.handler: TransportHandler | None = None
@@ -408,7 +407,7 @@ class SimTransport:
         self.boots = Boots()
         self.stopped = False
         self.impostor = False
-        """It lives on a copy of another machine's volume: nobody may listen to it."""
+        """Whether the node runs on a cloned volume, so that no peer may accept its messages."""
         self._hello = hello
         self._peers: dict[NodeId, _Peer] = {}
         self._on_sent = on_sent
@@ -419,7 +418,7 @@ class SimTransport:
         clock.call_later(1.0, self._sweep)
 
     def stop(self) -> None:
-        """The process ends, well or badly."""
+        """Stop listening and abort all connections when the process exits."""
         self.stopped = True
         if self.network.endpoints.get(self.address) is self:
             del self.network.endpoints[self.address]
@@ -442,7 +441,7 @@ class SimTransport:
                 connection.transmit(self, lambda c=connection: self._reintroduced(c, hello))  # type: ignore[misc]
 
     def _reintroduced(self, connection: Connection, hello: Hello) -> None:
-        """Runs at the other end."""
+        """Validate an updated ``Hello``. Runs in the receiver's process."""
         there = connection.other(self)
         refusal = judge(
             there.hello,
@@ -501,7 +500,7 @@ class SimTransport:
                 )
 
     def _arrived(self, connection: Connection, frame: bytes) -> None:
-        """Runs at the other end."""
+        """Deliver a Raft frame. Runs in the receiver's process."""
         there = connection.listener
         sender = connection.dialler_hello
         ours = there.hello.cluster_id
@@ -512,7 +511,7 @@ class SimTransport:
             listens = bool(sender.cluster_id) and there.handler.accepts_cluster(sender)
         if listens and self.impostor:
             raise Violation(
-                f"{there.host} listens to a second {sender.node_id}, boot {sender.boot}"
+                f"{there.host} accepted a clone of {sender.node_id}, boot {sender.boot}"
             )
         if not listens:
             return
@@ -613,7 +612,7 @@ class SimTransport:
         expected: NodeId,
         done: Callable[[Connection | None, KvnodeError | None], None],
     ) -> None:
-        """All addresses side by side, and whoever answers first as it should wins (``transport.peer``)."""
+        """Dial all addresses concurrently and keep the first successful handshake."""
         left, won = len(addresses), False
 
         def dialled(connection: Connection | None, error: KvnodeError | None) -> None:
@@ -638,7 +637,7 @@ class SimTransport:
         expected: str,
         done: Callable[[Connection | None, KvnodeError | None], None],
     ) -> None:
-        """Connect and introduce both ends to each other. ``done`` runs once, in our process."""
+        """Connect and perform the handshake. ``done`` runs once, in the dialler's process."""
         network, world = self.network, self.network.world
         target = network.endpoints.get(address)
         error = PeerUnreachable(f"{address} does not answer", took_effect="no")
@@ -661,7 +660,7 @@ class SimTransport:
         def both_ways() -> bool:
             return network.passes(self.host, there.host) and network.passes(there.host, self.host)
 
-        # The other process may end before it answers, or the way be cut: then this is the end of it.
+        # Time out if the other process exits or the link is partitioned during the handshake.
         timer = self.clock.call_later(1.5, finish, None, error)
 
         def at_listener() -> None:
@@ -718,7 +717,7 @@ class SimTransport:
         world.after(network.delay(self.host, there.host), at_listener, clock=there.clock)
 
     def greeted(self, theirs: Hello, *, inbound: bool) -> None:
-        """A peer is known now, or its introduction changed."""
+        """Handle a completed handshake or an updated ``Hello``."""
         for connection in list(self.network.connections):
             if self in (connection.dialler, connection.listener):
                 peer = connection.hello_of(connection.other(self))
@@ -733,7 +732,7 @@ class SimTransport:
         self.handler.on_peer_hello(theirs)
 
     def refuse(self, connection: Connection, reason: Refusal) -> None:
-        """Tell the other end why, and break the connection."""
+        """Send a rejection to the other end and close the connection."""
         there = connection.other(self)
         cluster = self._hello.cluster_id
         if self.network.passes(self.host, there.host):
@@ -747,7 +746,7 @@ class SimTransport:
         connection.abort("refused")
 
     def refused(self, reason: Refusal, cluster_id: str) -> None:
-        """Somebody refused us; once we belong to a cluster, only that can say that we are out."""
+        """Handle a rejection. A cluster member trusts only rejections from its own cluster."""
         ours = self._hello.cluster_id
         if not cluster_id or ours not in ("", cluster_id):
             return
@@ -767,7 +766,7 @@ class SimTransport:
 
 
 class _Stream:
-    """One snapshot on its way: one chunk at a time, acknowledged when it is stored."""
+    """A snapshot transfer that sends one chunk at a time and waits until it is stored."""
 
     def __init__(
         self,

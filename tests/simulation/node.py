@@ -1,7 +1,7 @@
-"""One simulated machine: a disk that stays, and process lives that come and go on it.
+"""A simulated machine: a persistent disk, and the successive processes that run on it.
 
-A life is the real driver over the real log, identity and snapshot files, the memory engine, and the
-simulated clock, threads and network. Whatever a life tells the outside, the invariants see.
+Each process (a "life") runs the real replica, log, identity and snapshot code on the memory engine,
+with a simulated clock, threads and network. The invariant checker sees all of its messages and writes.
 """
 
 from __future__ import annotations
@@ -44,15 +44,15 @@ from tests.store.memory import MemoryEngine, MemoryEngineFactory, PreparedRows, 
 
 DATA = "/data"
 CAPACITY = 4 << 20
-"""Bytes of a volume: so small that log segments are of the smallest size."""
+"""Volume size in bytes, small enough that log segments have the minimum size."""
 
 
 Worked = Callable[[int], None]
-"""Told how many records were read or written; that takes its time."""
+"""Charges simulated CPU time for a number of records read or written."""
 
 
 class _Engine(MemoryEngine):
-    """The memory engine over a disk that can fail, and die, under a flush."""
+    """A memory engine whose flush is subject to disk faults and crashes."""
 
     __slots__ = ("_sim_disk",)
 
@@ -66,7 +66,7 @@ class _Engine(MemoryEngine):
 
 
 class _SlowEngine(_Engine):
-    """Every record that is read or written takes its time. Snapshots are read for nothing."""
+    """An engine that charges simulated time for each record. Snapshot reads are free."""
 
     __slots__ = ("_worked",)
 
@@ -133,18 +133,18 @@ class SimEngines(MemoryEngineFactory):
         super().switch_to_next()
 
     def copy_disk(self) -> Any:
-        """What the volume holds now, for clones and roll-backs."""
+        """Return a copy of the engine's data for clones and rollbacks."""
         return copy.deepcopy(self._current)
 
     def restore(self, disk: Any) -> None:
-        """Become that volume."""
+        """Replace the engine's data with a copy from ``copy_disk``."""
         self._current = copy.deepcopy(disk)
         self._next = None
 
 
 @dataclass
 class Surroundings:
-    """What all nodes of a world share."""
+    """The environment that all nodes of a simulation share."""
 
     seed: int
     world: World
@@ -153,30 +153,30 @@ class Surroundings:
     settings: ReplicaSettings
     trace: Callable[[str], None]
     is_traced: bool
-    """Whether anybody listens to that."""
+    """Whether tracing is enabled."""
     discover: Callable[[SimNode, Done[list[str]]], None]
     scale: Callable[[SimNode, Done[Scale]], None] | None
-    """How large the machines' StatefulSet is to be; None: they belong to none."""
+    """Queries the StatefulSet's desired size. None if the nodes are not in a StatefulSet."""
     disk_latency: Callable[[random.Random], float]
     record_s: float
-    """What a process works for each record of its store that it reads or writes; 0: work takes no time."""
+    """Simulated CPU seconds per store record read or written."""
     new_node_id: Callable[[str], str]
     level: Callable[[], int]
-    """The cluster's feature level, by what is committed."""
+    """Returns the cluster's committed feature level."""
     exited: Callable[[SimNode], None]
-    """A process ended by itself."""
+    """Called when a process exits on its own."""
     note: Callable[[str], None]
-    """Counts what happened."""
+    """Increments a coverage counter."""
     ended: Callable[[SimNode], None]
-    """A process was killed, and its machine lives on: its clients notice."""
+    """Called when a process dies without power loss, so that its connections are reset."""
     started: Callable[[SimNode], None]
     applied: Callable[[SimNode], None]
     event: Callable[[SimNode, str, dict[str, Any]], None]
-    """The workloads' hooks of the same names."""
+    """``started``, ``applied`` and ``event`` call the workload hooks of the same names."""
 
 
 class SimNode:
-    """One machine, known by its name."""
+    """A simulated machine with a stable name."""
 
     def __init__(self, around: Surroundings, ordinal: int) -> None:
         self.around = around
@@ -188,9 +188,9 @@ class SimNode:
         self.life = 0
         self.rate = 1.0
         self.build: Build = CURRENT
-        """The version that its lives run."""
+        """The build that this machine runs."""
         self.version_since = 0.0
-        """Since when, in true time."""
+        """True time of the last change of build."""
         self.replica: Replica | None = None
         self.clock: NodeClock | None = None
         self.transport: SimTransport | None = None
@@ -200,36 +200,36 @@ class SimNode:
         self.ordinal = ordinal
         self.settings = around.settings
         if ordinal >= around.settings.bootstrap_expect:
-            # Enough later machines, all empty, could otherwise found a second cluster while nobody of
-            # the first is up: whoever deploys them gives only the first ones the licence.
+            # Only the initial nodes may bootstrap. Otherwise, enough empty nodes could bootstrap a
+            # second cluster while the first one is down.
             self.settings = replace(around.settings, bootstrap_expect=0)
         self.fatal: MustStop | None = None
-        """Why the present or last life stopped by itself."""
+        """The fatal error that stopped the current or last process."""
         self.expects_fatal = False
-        """A fault was injected for which a node must stop."""
+        """Whether a fault was injected that may stop the node."""
         self.decayed = False
-        """A bit flipped since the last start that read everything."""
+        """Whether the disk was corrupted since the last successful start."""
         self.outdated = False
-        """The volume is an old copy of itself, or another machine has a copy of it."""
+        """Whether the volume was rolled back or is a clone."""
         self.retired = False
-        """Removed by an operator, and not to be started again."""
+        """Whether an operator removed the node, so that it must not be restarted."""
         self.applied = 0
-        """Highest index whose digest was checked in this life."""
-        self._is_untold = False
+        """The highest index whose digest was checked in the current process."""
+        self._has_unreported_applies = False
         self._observed: tuple[Any, ...] | None = None
-        """What the invariants saw last of this life's core: they look again when it has changed."""
+        """The Raft state at the last invariant check. The check is repeated only after a change."""
         self.blank()
 
     # -- the volume ---------------------------------------------------------------------------
 
     def repair(self) -> bool:
-        """End the disk's faults; whether it had any."""
+        """Clear the disk's faults, and return whether it had any."""
         sound = Faults(capacity=CAPACITY)
         had, self.disk.faults = self.disk.faults != sound, sound
         return had
 
     def roll_back(self, files: dict[str, bytes], engine: Any) -> None:
-        """Bring an old copy of the volume back."""
+        """Replace the volume with an earlier copy."""
         self.repair()
         self.outdated = True
         self.disk.restore(files)
@@ -239,19 +239,19 @@ class SimNode:
         self.around.invariants.forget_disk(self._engines_of)
 
     def twin(self, files: dict[str, bytes], engine: Any) -> SimNode:
-        """Another machine of the same name, with a copy of this one's volume from some time ago."""
+        """Return a second machine with the same name and an earlier copy of this volume."""
 
-        def nobody(*_: Any) -> None:
-            """No workload looks at it."""
+        def ignore(*_: Any) -> None:
+            """Hide the clone from the workloads."""
 
         around = replace(
             self.around,
             invariants=NoInvariants(),
-            started=nobody,
-            applied=nobody,
-            event=nobody,
-            ended=nobody,
-            exited=nobody,
+            started=ignore,
+            applied=ignore,
+            event=ignore,
+            ended=ignore,
+            exited=ignore,
         )
         twin = SimNode(around, self.ordinal)
         twin.address_generation = 1000 + self.life
@@ -261,10 +261,10 @@ class SimNode:
         return twin
 
     def blank(self) -> None:
-        """A new, empty volume."""
+        """Replace the volume with an empty one."""
         if self.settings.bootstrap_expect == 1 and self.around.invariants.membership is not None:
-            # It needs nobody's pledge, so where discovery shows it nobody it would found a second cluster:
-            # whoever empties the volume of a lone founder takes its licence away (decision 0006).
+            # With bootstrap_expect=1 and empty discovery results, the node would bootstrap a second
+            # cluster. An operator who wipes its volume must disable bootstrapping (decision 0006).
             self.settings = replace(self.settings, bootstrap_expect=0)
         self.repair()
         self.decayed = self.outdated = False
@@ -282,34 +282,34 @@ class SimNode:
 
     @property
     def address(self) -> str:
-        """Where this machine listens in its present life."""
+        """The address that the current process listens on."""
         return f"{self.name}.g{self.address_generation}:8300"
 
     @property
     def is_up(self) -> bool:
-        """Whether a process runs, maybe paused."""
+        """Whether a process is running or paused."""
         return self.replica is not None
 
     @property
     def node_id(self) -> NodeId | None:
-        """The present incarnation."""
+        """The ID of the current incarnation, or None if the node is down."""
         return self.replica.raft.id if self.replica is not None else None
 
-    # -- lives --------------------------------------------------------------------------------
+    # -- processes ----------------------------------------------------------------------------
 
     def change_version(self, build: Build) -> None:
-        """Run another version from the next life on."""
+        """Use another build from the next start onward."""
         if build is not self.build:
             self.build, self.version_since = build, self.around.world.now
 
     def start(self) -> bool:
-        """Start a process. False: it died while starting, and may be started again."""
+        """Start a process. Return False if it died during startup and may be started again."""
         assert self.replica is None, "started twice"
         around = self.around
         self.life += 1
         self.fatal = None
         self.applied = 0
-        self._is_untold = False
+        self._has_unreported_applies = False
         self._observed = None
         clock = NodeClock(around.world, self.name, self.rate, start=self.rng.uniform(0, 1e6))
         self.clock = clock
@@ -346,7 +346,8 @@ class SimNode:
         )
         identity = opened.identity
         if self._engines_of != identity.record.node_id:
-            # A new incarnation's state directory is empty; the old one was set aside with the rest.
+            # A new incarnation starts with an empty state directory, because the old one was
+            # quarantined.
             self.engines = self._new_engines()
             self._engines_of = identity.record.node_id
         journals = build.module("disk.journal")
@@ -425,7 +426,7 @@ class SimNode:
         replica.start()
 
     def _settings(self) -> ReplicaSettings:
-        """This life's: where leases are used, the time-outs of one node may be twice as long as another's."""
+        """Return the settings for this process. With leases, election timeouts vary by a factor of 2."""
         settings = self.settings
         if settings.read_mode == "lease":
             draw = derive(self.around.seed, f"time-out/{self.name}/{self.life}")
@@ -462,7 +463,7 @@ class SimNode:
             raise Violation(f"{self.name}: a completion raised {fields}")
 
     def on_fatal(self, error: MustStop) -> None:
-        """The node says that it must stop: the process ends in a turn of its own."""
+        """Check that a fatal error was expected, and exit the process in a separate event."""
         self.around.trace(f"{self.name} must stop: {type(error).__name__}: {error}")
         self.fatal = error
         if self._is_too_old(error):
@@ -482,9 +483,9 @@ class SimNode:
             self.around.world.after(0.0, self._exit)
 
     def _is_too_old(self, error: MustStop) -> bool:
-        """Whether the released version came back after the cluster's level had been raised.
+        """Return whether the released build was started after the feature level was raised.
 
-        Then it must stop, whatever it meets first: the data directory's format, or an entry.
+        It must then stop, either at the data directory's format or at an unknown entry.
         """
         return (
             not self.build.is_current
@@ -497,12 +498,12 @@ class SimNode:
         self.around.exited(self)
 
     def kill(self, power_lost: bool) -> None:
-        """The process ends at once, in the middle of whatever it does."""
+        """Kill the process immediately, interrupting any work in progress."""
         if self.replica is None:
             return
         self.around.trace(f"{self.name} is killed, power lost: {power_lost}")
         self.around.note(f"ended as {self.replica.raft.role.value}")
-        self.replica.stopped = True  # nothing of a dead process may run, not even by mistake
+        self.replica.stopped = True  # Guarantee that no code of a dead process runs.
         assert self.journal is not None
         assert self.worker is not None
         self.journal.die()
@@ -522,7 +523,7 @@ class SimNode:
             self.engines.crash(self.rng.randint(0, self.engines.unsynced_batches()))
 
     def check(self) -> None:
-        """After an event of this node: everything that must hold."""
+        """Check the invariants after an event of this node."""
         replica = self.replica
         if replica is None:
             return
@@ -534,7 +535,7 @@ class SimNode:
             invariants.observe(raft.id, raft)
             self._observed = now
         if invariants.newest_term > raft.term and self.settings.read_mode == "lease":
-            lease = getattr(replica, "lease", None)  # the released version has none
+            lease = getattr(replica, "lease", None)  # The released build has no leases.
             if lease is not None and lease.holds():
                 invariants.answers_alone(raft.id, raft.term)
         applied = replica.store.applied_index
@@ -546,23 +547,24 @@ class SimNode:
                 if digest is not None:
                     invariants.applied(replica.raft.id, index, digest)
             self.applied = applied
-            self._is_untold = True
-        if self._is_untold:
+            self._has_unreported_applies = True
+        if self._has_unreported_applies:
             applier = replica.applier
             if applier.rebuilding or not getattr(applier, "is_busy", False):
-                # Whoever listens is told in turns, too, before the next entry is applied.
-                self._is_untold = False
+                # Wait until the applier is idle, because notifying watchers can take several
+                # iterations.
+                self._has_unreported_applies = False
                 self.around.applied(self)
         pending = replica.pending
         if pending.count < 0 or pending.bytes < 0:
-            raise Violation(f"{self.name}: the pending counts {pending.count}")
+            raise Violation(f"{self.name}: negative pending count or size: {pending.count}")
 
 
 def empty_start() -> Recovered:
-    """What a new disk gives back."""
+    """Return the recovered state of an empty disk."""
     return Recovered(HardState(Term(0), None), LogBase(ZERO, Membership()), [])
 
 
 def is_retryable(error: KvnodeError) -> bool:
-    """Whether an error says that nothing happened."""
+    """Return whether the error guarantees that the request had no effect."""
     return getattr(error, "took_effect", "no") == "no"

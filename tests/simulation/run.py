@@ -1,4 +1,4 @@
-"""Repeat one seed, or look for new ones: ``python -m tests.simulation.run --seed 7 [--trace]``."""
+"""Run or reproduce simulation seeds: ``python -m tests.simulation.run --seed 7 [--trace]``."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.simulation.swarm import Swarm, draw, undisturbed
 
 
 def _hashed_only(_line: str) -> None:
-    """Nobody reads the story, but its hash is printed."""
+    """Discard a trace line. Tracing is enabled only to compute the trace hash."""
 
 
 def _swarm(options: argparse.Namespace, seed: int) -> Swarm:
-    """What the seed draws, but for what the command line says."""
+    """Return the seed's settings with the command-line overrides applied."""
     if options.undisturbed:
         swarm = undisturbed(seed)
     else:
@@ -36,16 +36,16 @@ def _swarm(options: argparse.Namespace, seed: int) -> Swarm:
 
 
 def _failure(seed: int, swarm: Swarm) -> str:
-    """How it fails, by kind and first words; empty: it holds."""
+    """Return the type and first line of the failure, or an empty string if the seed passes."""
     try:
         run_seed(seed, None, swarm)
-    except Exception as error:  # noqa: BLE001  # any failure is one
+    except Exception as error:  # noqa: BLE001  # every exception counts as a failure
         return f"{type(error).__name__}: {error}".split("\n")[0]
     return ""
 
 
 def _smaller(swarm: Swarm) -> Iterator[Swarm]:
-    """Every way to need a little less."""
+    """Yield every one-step reduction of the settings."""
     for kind in sorted(swarm.faults):
         rest = {other: weight for other, weight in swarm.faults.items() if other != kind}
         yield replace(swarm, faults=rest)
@@ -61,14 +61,13 @@ def _smaller(swarm: Swarm) -> Iterator[Swarm]:
 
 
 def shrink(seed: int, swarm: Swarm) -> int:
-    """Drop faults, time and clients while it still fails; print the least that does.
+    """Remove faults, workloads, time and clients while the seed still fails, and print the result.
 
-    A smaller mix takes another course, so the least failure may be another one than the first: both
-    are printed.
+    Reduced settings change the run and may fail differently, so both failures are printed.
     """
     first = last = _failure(seed, swarm)
     if not first:
-        print(f"seed {seed} holds: nothing to shrink")
+        print(f"seed {seed} passes: nothing to shrink")
         return 0
     while True:
         for candidate in _smaller(swarm):
@@ -77,7 +76,7 @@ def shrink(seed: int, swarm: Swarm) -> int:
                 break
         else:
             break
-    print(f"at first: {first}\nat last:  {last}")
+    print(f"original: {first}\nshrunk:   {last}")
     print(
         f"python -m tests.simulation.run --seed {seed} --faults '{','.join(sorted(swarm.faults))}' "
         f"--workloads '{','.join(swarm.workloads)}' "
@@ -87,30 +86,36 @@ def shrink(seed: int, swarm: Swarm) -> int:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run; 0 when every seed held."""
+    """Run the seeds, and return 0 if all of them pass."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
-    parser.add_argument("--count", type=int, default=1, help="how many, one after the other")
-    parser.add_argument("--trace", action="store_true", help="print the story, line by line")
-    parser.add_argument("--keep-going", action="store_true", help="report failures and go on")
-    parser.add_argument("--shrink", action="store_true", help="look for the least that fails")
-    parser.add_argument("--faults", help="comma-separated, instead of the kinds the seed draws")
-    parser.add_argument("--workloads", help="comma-separated, likewise")
-    parser.add_argument("--clients", type=int, help="instead of what the seed draws")
+    parser.add_argument("--count", type=int, default=1, help="number of consecutive seeds")
+    parser.add_argument("--trace", action="store_true", help="print the event trace")
+    parser.add_argument("--keep-going", action="store_true", help="continue after a failure")
+    parser.add_argument("--shrink", action="store_true", help="minimize a failing run")
+    parser.add_argument("--faults", help="comma-separated faults (default: chosen by the seed)")
+    parser.add_argument(
+        "--workloads", help="comma-separated workloads (default: chosen by the seed)"
+    )
+    parser.add_argument(
+        "--clients", type=int, help="number of clients (default: chosen by the seed)"
+    )
     parser.add_argument(
         "--mixed",
         action=argparse.BooleanOptionalAction,
-        help="with machines of the released version as well, whatever the seed draws",
+        help="include nodes on the released version (default: chosen by the seed)",
     )
     parser.add_argument(
         "--lease",
         action=argparse.BooleanOptionalAction,
-        help="let leaders answer reads by lease, likewise",
+        help="use lease reads (default: chosen by the seed)",
     )
     parser.add_argument(
-        "--undisturbed", action="store_true", help="long commands that take time, and no faults"
+        "--undisturbed", action="store_true", help="run long commands without faults"
     )
-    parser.add_argument("--seconds", type=float, help="length of the first phase, likewise")
+    parser.add_argument(
+        "--seconds", type=float, help="length of the fault phase (default: chosen by the seed)"
+    )
     options = parser.parse_args(arguments)
     if options.shrink:
         return shrink(options.seed, _swarm(options, options.seed))

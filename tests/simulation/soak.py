@@ -1,10 +1,10 @@
-"""Many seeds on all cores: ``python -m tests.simulation.soak --minutes 60``, or ``make soak``.
+"""Run many seeds on all cores: ``python -m tests.simulation.soak --minutes 60``, or ``make soak``.
 
-Each failure is told with the command that repeats it; after a few the soak stops. At the end: what was
-injected and what happened, summed over all seeds, so that a fault that never strikes cannot hide.
+Each failure is printed with the command that reproduces it, and the run stops after a few failures. The
+final report sums the injected faults and events, which reveals faults that were never triggered.
 
-``make soak`` draws where its seeds begin. The tests derive it from the source instead (``tests.source``):
-whoever changes a line meets seeds that nobody has run before, and the same commit gives everybody the same.
+``make soak`` starts at a random seed. The test suite derives its first seed from the source
+(``tests.source``), so each change runs new seeds and each commit is reproducible.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ from typing import NamedTuple
 from tests.simulation.cluster import run_seed
 
 FAILURES_MAX = 3
-"""After so many a run of seeds stops: what follows would mostly be the same."""
+"""Stop after this many failures, because further ones usually have the same cause."""
 GARBAGE = (20_000, 20, 50)
-"""``gc``'s thresholds: with the default ones a seed takes a tenth longer."""
+"""Garbage collector thresholds. With the defaults, a seed takes about 10% longer."""
 
 
 class Report(NamedTuple):
-    """What one seed amounted to."""
+    """The result of one seed."""
 
     seed: int
     failure: str
-    """Empty: it held."""
+    """The failure message, or an empty string if the seed passed."""
     counts: dict[str, int]
     simulated_s: float
 
 
 @dataclass
 class Coverage:
-    """Sums over seeds."""
+    """Coverage counters summed over seeds."""
 
     seeds: int = 0
     simulated_s: float = 0.0
@@ -51,7 +51,7 @@ class Coverage:
     failures: list[Report] = field(default_factory=list)
 
     def add(self, report: Report) -> None:
-        """Count one more seed."""
+        """Add the result of one seed."""
         if report.failure:
             self.failures.append(report)
             return
@@ -60,11 +60,11 @@ class Coverage:
         self.counts.update(report.counts)
 
     def has_enough(self) -> bool:
-        """Whether there have been so many failures that going on is no use."""
+        """Return whether the failure limit has been reached."""
         return len(self.failures) >= FAILURES_MAX
 
     def summary(self) -> str:
-        """What was reached, in a few lines."""
+        """Return a short coverage summary."""
         strikes = {
             kind.removeprefix("fault "): number
             for kind, number in sorted(self.counts.items())
@@ -80,7 +80,7 @@ class Coverage:
         )
 
     def as_json(self) -> str:
-        """One object, sorted."""
+        """Return the counters as a JSON object."""
         body = {
             "seeds": self.seeds,
             "simulated_hours": round(self.simulated_s / 3600, 2),
@@ -90,10 +90,10 @@ class Coverage:
 
 
 def run_one(seed: int) -> Report:
-    """Run one seed; failures come back as text, so that they cross processes."""
+    """Run one seed. A failure is returned as a string, so that it can be sent between processes."""
     try:
         outcome = run_seed(seed)
-    except Exception as error:  # noqa: BLE001  # whatever it is, the seed repeats it
+    except Exception as error:  # noqa: BLE001  # the seed reproduces any failure
         notes = "\n".join(getattr(error, "__notes__", ()))
         return Report(seed, f"{type(error).__name__}: {error}\n{notes}", {}, 0.0)
     happened = {
@@ -106,7 +106,7 @@ def run_one(seed: int) -> Report:
 
 
 def run_many(seeds: Iterable[int], workers: int | None = None) -> Generator[Report, None, None]:
-    """Run seeds on all cores; reports come as seeds end. Closing the iterator ends the workers."""
+    """Run seeds on all cores and yield reports as they finish. Closing the iterator stops the pool."""
     context = multiprocessing.get_context("spawn")
     with context.Pool(workers or os.cpu_count() or 1, gc.set_threshold, GARBAGE) as pool:
         waiting = iter(seeds)
@@ -115,10 +115,10 @@ def run_many(seeds: Iterable[int], workers: int | None = None) -> Generator[Repo
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run; 0 when every seed held."""
+    """Run the soak test, and return 0 if all seeds pass."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minutes", type=float, default=60.0, help="stop after so long")
-    parser.add_argument("--seed", type=int, help="the first seed (default: drawn)")
+    parser.add_argument("--minutes", type=float, default=60.0, help="duration of the run")
+    parser.add_argument("--seed", type=int, help="the first seed (default: random)")
     parser.add_argument("--workers", type=int, help="processes (default: one per core)")
     options = parser.parse_args(arguments)
     first = random.SystemRandom().randrange(10**9, 10**12) if options.seed is None else options.seed

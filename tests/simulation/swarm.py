@@ -1,4 +1,4 @@
-"""What a seed draws: size, time-outs, weather, clients, and a mix of faults of its own (swarm testing)."""
+"""Swarm testing: each seed chooses its own cluster size, timeouts, network, workloads and faults."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from tests.simulation.workloads.upgrades import Upgrades
 
 @dataclass(frozen=True)
 class Swarm:
-    """What one seed draws."""
+    """The randomized settings of one seed."""
 
     size: int
     machines: int
-    """``size`` of them bootstrap; more may be started later."""
+    """Total number of machines. The first ``size`` bootstrap, and the rest may join later."""
     tick_s: float
     election_ticks: int
     heartbeat_ticks: int
@@ -33,34 +33,35 @@ class Swarm:
     keys: int
     think_s: float
     operations: int
-    """Of all clients in the first phase, roughly and at most: they come in bursts. More of the same
-    finds less than another mix."""
+    """Approximate limit on client operations in the safety phase. It is low because more seeds find
+    more bugs than longer runs do.
+    """
     pace_s: float
     """Mean time between two faults."""
     faults: dict[str, float]
-    """Kind -> weight."""
+    """Relative weight of each kind of fault."""
     clock_spread: float
     dns: float
-    """Probability that discovery fails, or knows only some."""
+    """Probability that discovery fails or returns partial results."""
     seconds: float
     heal_all: bool
     workloads: dict[str, float]
-    """Name -> weight among the clients' turns."""
+    """Relative weight of each workload."""
     mixed: bool
-    """The machines begin with the released version, and are upgraded and taken back one by one."""
+    """Whether nodes start on the released build and are upgraded and downgraded individually."""
     apply_steps_max: int = 200
-    """A turn's share of applying; with few of them, most batches are applied in several turns."""
+    """Apply steps per event-loop iteration. A low value spreads most batches over several."""
     write_at_once: int = 2000
-    """Rows of a batch above which the engine takes a job of the worker to write it."""
+    """Batches with more rows than this are written by the worker thread."""
     prepared_keys_min: int = 1000
-    """Keys of a tree from which on its deletion is prepared."""
+    """Minimum number of keys for which a recursive delete is precomputed."""
     record_s: float = 0.0
-    """How long a process works for each record that it reads or writes; 0: work takes no time."""
+    """Simulated CPU seconds per store record read or written."""
     long_write_bytes: int = 4096
     unapplied_bytes_max: int = 2 << 20
-    """With little of both, some writes wait and others pass them."""
+    """When this and ``long_write_bytes`` are low, small writes overtake queued large ones."""
     by_lease: bool = False
-    """Leaders answer reads by lease, and the nodes' election time-outs differ."""
+    """Whether leaders serve lease reads and nodes have different election timeouts."""
 
 
 FAULTS = (
@@ -101,21 +102,21 @@ MORE_FAULTS = (
     "misdirect",
     "wipe_crash",
 )
-"""Drawn by a generator of their own, so that they do not change what else a seed draws."""
+"""Faults chosen by a separate generator, so that they do not change a seed's other settings."""
 
 
 ABSENCE = "absence"
-"""Tens of thousands of short writes while somebody is away. Dear, so that few seeds have it, and once."""
+"""Tens of thousands of writes during a partition. Expensive, so few seeds use it, and only once."""
 
 
 USURPERS = ("usurp_restart", "usurp_delay", "usurp_pause")
-"""Attacks on leases: only where there are some."""
+"""Faults that attack leader leases. Used only with lease reads."""
 LEASE_SPREAD = 0.1
-"""How much a clock may differ from true time, so that leases are still safe."""
+"""The largest clock rate error for which leases are safe."""
 
 
 def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) -> Swarm:
-    """The swarm settings of a seed; ``mixed`` and ``by_lease``: instead of what it draws."""
+    """Return the settings of a seed. ``mixed`` and ``by_lease`` override its random choices."""
     if mixed is None:
         mixed = derive(seed, "versions").random() < 0.3
     rng = derive(seed, "swarm")
@@ -129,7 +130,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
     if mixed:
         extra["version"] = 4.0
         workloads[Upgrades.name] = 1.0
-        workloads.pop(BlockingQueries.name, None)  # it stands on today's HTTP code
+        workloads.pop(BlockingQueries.name, None)  # It needs the current HTTP code.
     tick_s = rng.choice((0.01, 0.02, 0.05, 0.05))
     in_turns = derive(seed, "swarm/apply")
     slow = in_turns.random() < 0.3
@@ -142,7 +143,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         election_ticks=rng.choice((10, 20)),
         heartbeat_ticks=rng.choice((1, 2, 4)),
         log_entries_max=rng.choice((4, 10, 40, 200, 20_000)),
-        # Drawn apart: what is trimmed moves the indexes of everybody else.
+        # Use a separate generator, because trimming the history shifts the indexes of other workloads.
         history_entries_max=ChangeFeed.window(seed) if ChangeFeed.draw(seed) else 100_000,
         disk_latency_s=rng.choice((0.0002, 0.001, 0.005, 0.02)),
         disk_stall=rng.choice((0.0, 0.0, 0.01)),
@@ -180,7 +181,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
 
 
 def _with_leases(swarm: Swarm) -> Swarm:
-    """The same, with leases, clocks for which they are made, and a fault that they must stand."""
+    """Enable lease reads, limit clock drift to the safe range, and add the lease faults."""
     return replace(
         swarm,
         by_lease=True,
@@ -190,9 +191,9 @@ def _with_leases(swarm: Swarm) -> Swarm:
 
 
 def for_leases(seed: int) -> Swarm:
-    """Three nodes whose leases are long enough for a restart, and one fault after the other.
+    """Return settings for three nodes with leases that outlast a restart, and infrequent faults.
 
-    Few write, so that who was cut off can still be elected.
+    Writes are rare, so that a partitioned node's log stays current enough to win an election.
     """
     return replace(
         draw(seed, mixed=False, by_lease=True),
@@ -213,8 +214,10 @@ def for_leases(seed: int) -> Swarm:
 
 
 def undisturbed(seed: int) -> Swarm:
-    """Long commands without faults, on machines on which each record takes some hundred times as long as on
-    real ones: so thousands of keys are as good as a million.
+    """Return settings for long commands without faults.
+
+    Each record takes a few hundred times longer than in reality, so thousands of keys act like a
+    million.
     """
     drawn = draw(seed, mixed=False, by_lease=False)
     return replace(
@@ -236,6 +239,6 @@ def undisturbed(seed: int) -> Swarm:
         workloads={LongCommands.name: 5.0},
         apply_steps_max=50,
         write_at_once=100,
-        prepared_keys_min=100 if seed % 2 else 10**9,  # else all work is done in its place
+        prepared_keys_min=100 if seed % 2 else 10**9,  # Even seeds never precompute.
         record_s=0.0004,
     )

@@ -1,4 +1,4 @@
-"""What a checker takes for a loss, and what for a write that was under way."""
+"""The invariant checker distinguishes lost entries from interrupted writes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def state(term: int) -> HardState:
 
 @pytest.fixture
 def invariants() -> Invariants:
-    """A disk that holds 1@6, 2@7 and 3@7."""
+    """Return a checker that knows of a disk with entries 1@6, 2@7 and 3@7."""
     made = Invariants()
     made.recovered(N, state(7), ZERO, [])
     made.disk_entries(N, [entry(1, 6), entry(2, 7), entry(3, 7)])
@@ -43,14 +43,14 @@ def test_a_later_leader_may_replace_a_tail_by_older_entries(invariants: Invarian
         [],
     ],
 )
-def test_what_nobody_was_writing_is_a_loss(
+def test_changed_entry_without_a_write_in_progress_is_a_violation(
     invariants: Invariants, found: list[tuple[int, int]]
 ) -> None:
     with pytest.raises(Violation, match="lost durable entry"):
         invariants.recovered(N, state(9), ZERO, [entry(*place) for place in found])
 
 
-def test_a_write_that_was_done_explains_nothing_any_more(invariants: Invariants) -> None:
+def test_losing_a_completed_write_is_a_violation(invariants: Invariants) -> None:
     invariants.disk_writing(N, [entry(4, 7)])
     invariants.disk_entries(N, [entry(4, 7)])
     with pytest.raises(Violation, match="lost durable entry 4@7"):

@@ -1,4 +1,4 @@
-"""The cores alone keep the five properties under everything that can happen to messages and disks."""
+"""The Raft core keeps its safety properties under message and disk faults."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import pytest
 from tests.simulation.core_fuzz import CoreFuzz
 
 REGRESSIONS = {
-    7: "a doubled InstallSnapshot was acknowledged before the first one's reset was durable",
-    48: "the leader of two removed itself, lost its leadership, and nobody could be elected",
-    438: "a follower whose entries under way were lost and then compacted was never asked again",
+    7: "a duplicate InstallSnapshot was acknowledged before the first one's reset was durable",
+    48: "the leader of two removed itself, lost its leadership, and no node could be elected",
+    438: "a follower whose in-flight entries were lost and compacted was never probed again",
 }
-"""Seeds of their day: the mix has changed since, the stories have not."""
+"""Seeds that once found a bug. The action mix has changed since, so they may now behave differently."""
 
 
 @pytest.mark.parametrize(
@@ -22,14 +22,14 @@ REGRESSIONS = {
         *(pytest.param(seed, marks=pytest.mark.simulation) for seed in range(1005, 1020)),
     ],
 )
-def test_the_core_keeps_its_promises(seed: int) -> None:
+def test_core_invariants_hold(seed: int) -> None:
     CoreFuzz(seed).run()
 
 
 @pytest.mark.simulation
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("batch", range(8))
-def test_the_core_keeps_its_promises_for_many_seeds(batch: int) -> None:
+def test_core_invariants_hold_for_many_seeds(batch: int) -> None:
     for seed in range(10_000 + batch * 125, 10_000 + (batch + 1) * 125):
         try:
             CoreFuzz(seed).run()

@@ -1,7 +1,7 @@
-"""Volumes that others fill, while machines lose power and are cut off.
+"""Full volumes, combined with power loss and partitions.
 
-A node that takes no entries for a while confirms none, still votes, and has them all once there is room. This
-is not among the faults that every seed draws from, since a cluster without room does little else.
+A node with a full volume acknowledges no entries, still votes, and catches up when space is freed. This
+fault is not in the default mix, because a cluster without free space exercises little else.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Commands that touch thousands of keys, where work takes time: see ``workloads/long_commands.py``.
+"""Commands that touch thousands of keys, with simulated CPU time (``workloads/long_commands.py``).
 
-``python -m tests.simulation.run --undisturbed --seed N`` repeats a seed of the first test.
+``python -m tests.simulation.run --undisturbed --seed N`` reproduces a seed of the first test.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tests.simulation.swarm import draw, undisturbed
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1800)]
 
 
-def test_a_long_command_costs_nobody_an_election() -> None:
+def test_long_command_causes_no_election() -> None:
     notes: dict[str, int] = {}
     for seed in range(1, 9):
         for name, count in run_seed(seed, None, undisturbed(seed)).notes.items():
@@ -25,8 +25,8 @@ def test_a_long_command_costs_nobody_an_election() -> None:
 
 
 @pytest.mark.parametrize("seed", [2, 4, 7])
-def test_a_long_command_takes_effect_everywhere_whatever_strikes(seed: int) -> None:
-    """In clusters of two versions as well: the released one may lose its office, and no data."""
+def test_long_command_is_applied_on_all_nodes_under_faults(seed: int) -> None:
+    """In mixed-version clusters, the released build may lose leadership but must not lose data."""
     work = {"long commands": 5.0}
     run_seed(
         seed,

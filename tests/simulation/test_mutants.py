@@ -1,4 +1,4 @@
-"""The nets catch what they are there to catch: every deliberate bug, within its number of seeds."""
+"""Mutation tests: the simulators detect every planted bug within its seed limit."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from tests.simulation.mutants import MUTANTS, Mutant, find
 @pytest.mark.simulation
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_deliberate_bug_is_found(
+def test_planted_bug_is_detected(
     mutant: Mutant, record_property: Callable[[str, object], None]
 ) -> None:
-    """Paxos Made Live, section 5: a test that cannot fail proves nothing."""
+    """Planted bugs show that the checkers can fail (Paxos Made Live, section 5)."""
     found = find(mutant)
     if mutant.equivalent:
         assert found is None, f"no longer harmless: {found}"

@@ -1,4 +1,4 @@
-"""Restores under every fault: see ``workloads/restores.py``."""
+"""Snapshot restores under fault injection (see ``workloads/restores.py``)."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ def run(seed: int) -> Outcome:
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.simulation) for seed in (1, 2))]
 )
-def test_a_restore_is_whole(seed: int) -> None:
+def test_restore_is_atomic(seed: int) -> None:
     run(seed)
 
 
 @pytest.mark.simulation
 @pytest.mark.timeout(1800)
-def test_restores_are_whole_whatever_strikes() -> None:
+def test_restores_are_atomic_for_many_seeds() -> None:
     first = source_base()
     restored = complete = overtaken = unsound = 0
     for seed in range(first, first + SEEDS):

@@ -1,7 +1,6 @@
-"""The StatefulSet changes its size while everything else goes wrong: nothing acknowledged is lost, and
-whoever is wanted at the end is a voter.
+"""Scaling a StatefulSet under faults loses no acknowledged write, and all desired pods become voters.
 
-Not among the faults that every seed draws from, since most seeds' machines belong to no StatefulSet.
+This fault is not in the default mix, because most seeds do not simulate a StatefulSet.
 """
 
 from __future__ import annotations
@@ -14,13 +13,14 @@ from tests.simulation.cluster import run_seed
 from tests.simulation.swarm import Swarm, draw
 
 SEEDS = (18, 25, 40, *range(8))
-"""The first three each found a node that waited for ever: one that was let in and removed again before it
-had heard of anybody, or of either."""
+"""The first three seeds each found a node that hung after it was admitted and removed before it heard
+from the cluster.
+"""
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1800)]
 
 
 def swarm(seed: int) -> Swarm:
-    """As the seed draws it, with a StatefulSet of up to five that is scaled every few seconds."""
+    """Return the seed's settings with a StatefulSet of up to five pods, resized every few seconds."""
     drawn = draw(seed, by_lease=False)
     faults = {kind: weight for kind, weight in drawn.faults.items() if kind not in ("grow", "wipe")}
     total = sum(faults.values())
@@ -35,7 +35,7 @@ def test_scaling_loses_nothing() -> None:
     for seed in SEEDS:
         for name, count in run_seed(seed, None, swarm(seed)).notes.items():
             notes[name] = notes.get(name, 0) + count
-    # The ways out were all taken, or this shows nothing.
+    # Check that the seeds covered every removal path.
     for name in (
         "left_cluster",
         "scaled_away_member_removed",

@@ -1,9 +1,8 @@
-"""Whole clusters under faults: the regressions, and seeds that this very source has never run before.
+"""Cluster simulations under fault injection, with regression seeds and new seeds.
 
-Where the seeds begin is derived from the source (``tests.source``), so each change meets new ones, and
-the same commit gives the same result everywhere. ``KVNODE_SIM_SEEDS`` (default 240) says how many,
-``KVNODE_SIM_BASE`` where they begin instead. ``make soak`` draws its own. A failure prints the seed and the
-command that repeats it byte for byte.
+The first seed is derived from the source (``tests.source``), so each change runs new seeds and each
+commit is reproducible. ``KVNODE_SIM_SEEDS`` sets the number of seeds (default 240), and
+``KVNODE_SIM_BASE`` overrides the first one. A failure prints the command that reproduces it.
 """
 
 from __future__ import annotations
@@ -23,51 +22,51 @@ from tests.source import ROOT, source_base
 
 COUNT = int(os.environ.get("KVNODE_SIM_SEEDS", "240"))
 HOURS_MIN = 1.8
-"""Simulated cluster-hours that the seeds must amount to; where they fall short, some more are run."""
+"""Minimum simulated cluster-hours. More seeds are run if the first batch falls short."""
 
 
 LATER = pytest.mark.simulation
-"""Takes seconds: not among the quick tests."""
+"""Excludes seeds that take several seconds from the quick tests."""
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=LATER)])
-def test_a_cluster_keeps_its_promises(seed: int) -> None:
+def test_cluster_invariants_hold(seed: int) -> None:
     """A sample for the quick run."""
     run_seed(seed, mixed=False)
 
 
 @pytest.mark.parametrize("seed", [16, *(pytest.param(seed, marks=LATER) for seed in (3, 9))])
-def test_a_cluster_of_two_versions_keeps_its_promises(seed: int) -> None:
-    """Machines begin with the released version, and are upgraded and taken back under faults."""
+def test_mixed_version_cluster_invariants_hold(seed: int) -> None:
+    """Nodes start on the released build, and are upgraded and downgraded under faults."""
     run_seed(seed, mixed=True)
 
 
 @pytest.mark.simulation
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seed", sorted(REGRESSIONS))
-def test_what_was_found_once_stays_fixed(seed: int) -> None:
+def test_regression_seed_passes(seed: int) -> None:
     run_seed(seed, swarm=draw(seed, mixed=False, by_lease=False))
 
 
 @pytest.mark.simulation
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("case", CASES, ids=lambda case: str(case.seed))
-def test_cases_with_a_mix_of_their_own_stay_fixed(case: Case) -> None:
+def test_regression_case_with_custom_faults_passes(case: Case) -> None:
     run_case(case)
 
 
 @pytest.mark.simulation
 @pytest.mark.timeout(3600)
-def test_clusters_keep_their_promises(
+def test_cluster_invariants_hold_for_many_seeds(
     record_property: Callable[[str, object], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Safety under faults, then liveness, then a linearizable history."""
+    """Each seed checks safety under faults, then liveness, then linearizability."""
     first = int(os.environ.get("KVNODE_SIM_BASE", "0")) or source_base()
     coverage = Coverage()
     hours_min = HOURS_MIN if COUNT >= 240 else 0.0
     batches = [range(first, first + COUNT)]
     batches += [range(at, at + 100) for at in range(first + COUNT, first + 2 * COUNT, 100)]
-    for seeds in batches:  # whole ones, so that the same commit runs the same seeds
+    for seeds in batches:  # Run whole batches, so that a commit always runs the same seeds.
         reports = run_many(seeds)
         for report in reports:
             coverage.add(report)
@@ -78,7 +77,7 @@ def test_clusters_keep_their_promises(
             break
     record_property("coverage", coverage.as_json())
     with capsys.disabled():
-        # Workers of pytest-xdist show nothing that goes to stdout.
+        # pytest-xdist workers do not show stdout.
         print(f"\nsimulation: seeds from {first} on: {coverage.summary()}", file=sys.stderr)
     failures = [f"seed {report.seed}: {report.failure}" for report in coverage.failures]
     assert not failures, "\n\n".join(failures)
@@ -103,6 +102,6 @@ def _trace_hash(seed: int, hash_seed: str) -> str:
 @pytest.mark.simulation
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seed", [1, 5, 68])
-def test_a_seed_tells_the_same_story_byte_for_byte(seed: int) -> None:
-    """Otherwise a failure could not be repeated; sets of strings differ from process to process."""
+def test_seed_produces_an_identical_trace(seed: int) -> None:
+    """The trace must not depend on the iteration order of string sets, which varies by process."""
     assert _trace_hash(seed, "1") == _trace_hash(seed, "2")

@@ -1,4 +1,4 @@
-"""Each workload alone keeps its promises in a few seeds, and its draw disturbs nobody else's."""
+"""Each workload has a unique name, is selected by some seeds, and passes without faults."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from tests.simulation.workloads.blocking_queries import BlockingQueries
 from tests.simulation.workloads.catalog import CATALOG
 
 
-def test_every_workload_has_a_name_of_its_own() -> None:
+def test_workload_names_are_unique() -> None:
     names = [kind.name for kind in CATALOG]
     assert len(set(names)) == len(names)
 
 
 @pytest.mark.parametrize("kind", CATALOG, ids=lambda kind: kind.name)
-def test_a_workload_takes_part_in_some_seeds(kind: type[Workload]) -> None:
+def test_workload_is_selected_by_some_seeds(kind: type[Workload]) -> None:
     if not any(kind.weights):
-        pytest.skip("it never takes part beside others")
+        pytest.skip("this workload only runs on its own")
     drawn = [draw(seed).workloads.get(kind.name, 0.0) for seed in range(40)]
     assert any(drawn)
 
@@ -29,9 +29,9 @@ def test_a_workload_takes_part_in_some_seeds(kind: type[Workload]) -> None:
 @pytest.mark.slow
 @pytest.mark.simulation
 @pytest.mark.parametrize("kind", CATALOG, ids=lambda kind: kind.name)
-def test_a_workload_alone_holds_without_faults(kind: type[Workload]) -> None:
-    """Then whatever it reports is its own mistake."""
-    mixed = False if kind is BlockingQueries else None  # its HTTP code asks for today's store
+def test_workload_passes_alone_without_faults(kind: type[Workload]) -> None:
+    """Without faults, a violation most likely indicates a bug in the workload."""
+    mixed = False if kind is BlockingQueries else None  # It needs the current store.
     swarm = replace(
         draw(3, mixed=mixed, by_lease=False),
         workloads={kind.name: 5.0},

@@ -1,8 +1,8 @@
-"""The threads of a process on virtual time: the journal's, with group commit, and the worker's.
+"""The journal thread (with group commit) and the worker thread, on virtual time.
 
-The real code runs (``JournalCore``, the jobs), each group or job in one event, at a drawn moment after
-it was asked for. What is queued while a group is with the disk goes into the next one. When the
-process dies in the middle, the group or job under way is run up to a drawn operation (``SimCrash``).
+The real ``JournalCore`` and the real jobs run. Each group or job is one event, after a random latency.
+Operations queued during a write join the next group. If the process dies, the current group or job runs
+up to a random disk operation (``SimCrash``).
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from tests.simulation.disk import SimCrash, SimDisk
 T = TypeVar("T")
 
 OPERATIONS_OF_A_JOB = 12
-"""A crash in the middle of a job falls into one of so many first disk operations, or after them."""
+"""A crash interrupts a job within this many disk operations, unless the job finishes first."""
 
 
 class SimJournal:
-    """``kvnode.ports.Journal``."""
+    """Implements ``kvnode.ports.Journal``."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class SimJournal:
         on_durable: Callable[[Operation], None],
     ) -> None:
         self._journals = journals
-        """The module of the life's version, whose operations its core understands."""
+        """The journal module of the build that this process runs."""
         self._core = core
         self._clock = clock
         self._disk = disk
@@ -120,7 +120,7 @@ class SimJournal:
             self._clock.call_later(REST_S, self._rest, self.groups)
 
     def _rest(self, groups: int) -> None:
-        """Nothing was written for one to two times the real journal's pause."""
+        """Run the idle step after one to two times ``REST_S`` without writes."""
         self._rests = False
         if groups != self.groups or self._running or self._queue:
             self._rest_later()
@@ -136,7 +136,7 @@ class SimJournal:
             done(failure)
 
     def die(self) -> None:
-        """The process is killed: the group under way got as far as it got."""
+        """Simulate a kill, which may leave the current group partially written."""
         if (self._running or self._rests) and self._failure is None and self._rng.random() < 0.7:
             self._disk.crash_after = self._rng.randrange(OPERATIONS_OF_A_JOB)
             with contextlib.suppress(SimCrash, KvnodeError):
@@ -147,7 +147,7 @@ class SimJournal:
 
 
 class SimWorker:
-    """``kvnode.ports.Worker``."""
+    """Implements ``kvnode.ports.Worker``."""
 
     def __init__(
         self, clock: NodeClock, disk: SimDisk, rng: random.Random, latency: Callable[[], float]
@@ -159,7 +159,7 @@ class SimWorker:
         self._jobs: deque[tuple[Callable[[], Any], Done[Any]]] = deque()
         self._busy = False
         self._free_at = 0.0
-        """Local time at which the work of the last job is done."""
+        """Local time at which the last job finishes."""
 
     def submit(self, job: Callable[[], T], done: Done[T]) -> None:
         """See ``Worker``."""
@@ -182,7 +182,7 @@ class SimWorker:
             error = failure
         except Exception as failure:  # noqa: BLE001  # as ThreadWorker does
             error = InvariantBroken(f"a job broke: {failure!r}")
-        # What a job has worked delays its end and the next one: the loop goes on meanwhile.
+        # A job's CPU time delays its completion and the next job, but does not block the event loop.
         took, self._clock.worked = self._clock.worked, 0.0
         self._free_at = self._clock.time() + took
         self._clock.call_later(took, done, value, error)
@@ -191,7 +191,7 @@ class SimWorker:
             self._run_next()
 
     def die(self) -> None:
-        """The process is killed: the job under way got as far as it got."""
+        """Simulate a kill, which may leave the current job partially done."""
         if self._jobs and self._rng.random() < 0.7:
             self._disk.crash_after = self._rng.randrange(OPERATIONS_OF_A_JOB)
             with contextlib.suppress(SimCrash, KvnodeError):

@@ -1,7 +1,7 @@
-"""Tokens that are given and taken away while their owners write.
+"""ACL workload: tokens are created and deleted while clients write with them.
 
-Whoever lets a request in has looked at the rules of its own store, which may be behind. Still nothing is
-written by a token after the entry that deleted it, whatever happens to leaders and machines in between.
+A node authorizes requests against its own store, which may be stale. Even so, no write by a token may
+be applied after the entry that deleted the token, under any fault.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ PREFIX = b"owned/"
 
 
 class AccessRules(Workload):
-    """See the module."""
+    """Checks that deleted tokens cannot write."""
 
     name = "access rules"
     weights = (0.0, 0.0, 0.0, 3.0)
@@ -38,7 +38,7 @@ class AccessRules(Workload):
     def __init__(self, bench: Any) -> None:
         super().__init__(bench)
         self._known: set[str] = set()
-        """Tokens that exist, by what was committed."""
+        """The tokens that exist according to the committed log."""
         self._changed = 0
         self._writes = 0
 
@@ -72,7 +72,7 @@ class AccessRules(Workload):
                 self.bench.note("rules had changed")
                 return
             if command.as_of < self._changed:
-                raise Violation(f"{command} at {index} overlooked the change at {self._changed}")
+                raise Violation(f"{command} at {index} ignored the change at {self._changed}")
             self._changed = index
             self._known |= {row_id for _, row_id, _ in command.puts}
             self._known -= {row_id for _, row_id in command.removals}
@@ -89,9 +89,9 @@ class AccessRules(Workload):
             token for token in TOKENS if read_acl_row(store.engine.get, "token", token) is not None
         }
         if held != self._known:
-            raise Violation(f"at the end there are {sorted(held)}, not {sorted(self._known)}")
+            raise Violation(f"the final tokens are {sorted(held)}, not {sorted(self._known)}")
         if store.registry().index(ACL_INDEX) != self._changed:
-            raise Violation(f"the index of the rules is not {self._changed}")
+            raise Violation(f"the ACL index is not {self._changed}")
 
 
 def _ignore(*_: Any) -> None:

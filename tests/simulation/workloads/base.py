@@ -1,19 +1,18 @@
-"""How a feature takes part in every seed: its operations and its invariants.
+"""The base class of workloads, which supply a feature's operations and invariants.
 
-To add a feature to the simulation, write a module beside this one with one subclass of ``Workload``
-and name it in ``catalog.py``. Each seed draws for each workload whether and how often it takes part, by
-a generator of its own, so that a new workload changes nothing that the others draw. In a run
+To add a workload, subclass ``Workload`` in a new module in this directory and list it in
+``catalog.py``. Each workload's weight is drawn from its own random generator, so a new workload does
+not change the draws of the others. During a run:
 
-1. ``turn`` is called whenever a client is free and the draw falls on this workload: it chooses one
-   operation and a node and asks (``Bench.write``, ``read`` or ``ask``); what comes next for this client
-   follows by itself after the answer;
-2. the hooks tell it what happens: a life began, a node applied something, an entry was committed;
-3. after the faults have ended and the cluster is whole again, ``missing`` must become None within half
-   a minute (what must happen at last), and then ``finish`` looks at the end.
+1. ``turn`` is called when a client is idle and this workload is chosen. It sends one request with
+   ``Bench.write``, ``read`` or ``ask``. The client's next operation is scheduled automatically.
+2. Hooks report process starts, applied entries, events and commits.
+3. After faults stop and the cluster has healed, ``missing`` must return None within 40 s
+   (liveness). Then ``finish`` checks the final state.
 
-An invariant that does not hold raises ``Violation`` at once, wherever it is noticed. Randomness comes
-from ``self.rng`` and ``client.rng`` only, and nothing may walk over a set of strings: a seed must tell the
-same story in every process. ``bench.note`` counts what happened, for the coverage report.
+Raise ``Violation`` as soon as an invariant fails. To keep runs deterministic, use only ``self.rng`` and
+``client.rng`` for randomness, and never iterate over a set of strings. Use ``bench.note`` to count
+events for the coverage report.
 """
 
 from __future__ import annotations
@@ -31,13 +30,12 @@ from tests.simulation.node import SimNode
 
 
 class Workload:
-    """One feature. Every method but ``turn`` may be left as it is."""
+    """The operations and invariants of one feature. Subclasses must implement ``turn``."""
 
     name: ClassVar[str]
-    """Also names the generator that it draws from: never change it."""
+    """Also seeds the workload's random generator, so it must not change."""
     weights: ClassVar[tuple[float, ...]] = (0.0, 0.0, 2.0, 6.0)
-    """One of these is drawn per seed, relative to the others' (keys and values have 10); 0: not in
-    this seed."""
+    """Each seed picks one of these relative weights. The keys workload has 10, and 0 disables it."""
 
     def __init__(self, bench: Bench) -> None:
         self.bench = bench
@@ -45,34 +43,34 @@ class Workload:
 
     @classmethod
     def draw(cls, seed: int) -> float:
-        """How often this workload's turn comes in a seed."""
+        """Return this workload's weight for a seed."""
         return derive(seed, f"workload/{cls.name}/weight").choice(cls.weights)
 
     def begin(self) -> None:
-        """The run begins; no node has been started yet."""
+        """Prepare the workload before any node starts."""
 
     def turn(self, client: Client) -> None:
-        """Let a client do one thing: exactly one ``ask``, ``read`` or ``write``; some node is up."""
+        """Send exactly one request with ``ask``, ``read`` or ``write``. At least one node is up."""
         raise NotImplementedError
 
     def started(self, node: SimNode) -> None:
-        """A life began: its replica exists and is about to start."""
+        """Handle a new process, whose replica exists but has not started yet."""
 
     def applied(self, node: SimNode) -> None:
-        """A node's store has applied something."""
+        """Check a node after its store has applied entries."""
 
     def event(self, node: SimNode, what: str, fields: dict[str, Any]) -> None:
-        """A node's replica traced an event."""
+        """Handle an event that a node's replica traced."""
 
     def committed(self, index: int, command: Command, value: Value) -> None:
-        """An entry was committed first, somewhere; ``value``: what the oracle answered."""
+        """Handle the first commit of an entry. ``value`` is the oracle's result."""
 
     def members_changed(self, membership: Membership) -> None:
-        """A membership was committed first, somewhere."""
+        """Handle the first commit of a membership change."""
 
     def missing(self) -> str | None:
-        """After the healing, no client begins anything new: what is still to come? None: nothing."""
+        """Describe what must still happen after the clients have stopped, or return None."""
         return None
 
     def finish(self, store: Store) -> None:
-        """The end: all nodes are equal, and this is what they hold."""
+        """Check the final state, on which all nodes have converged."""

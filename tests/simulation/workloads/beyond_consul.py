@@ -1,13 +1,13 @@
-"""Keys that expire, counters with writes sent again, and prefixes that move.
+"""Workload for kvnode's extensions: key TTLs, idempotent counter increments and prefix moves.
 
-Judged by the order of the log and by true time, with rules written down here a second time:
+An independent model checks these invariants against the log order and true time:
 
-- a key that expires is deleted only when its whole time has passed by the clock of the leader who proposes
-  it, counted from the commit or from when that leader came into office; never after it was written anew;
-  and after the faults have ended it is deleted;
-- a write with an idempotency key that is sent until somebody answers is done once: each number of the
-  counter is told for one key only, and the counter is the number of keys;
-- five keys move between two prefixes: whoever looks, on any node, sees all of them on one side.
+- A key expires only after its full TTL has passed on the proposing leader's clock, counted from
+  the commit or from that leader's election. A rewritten key does not expire at its old deadline.
+  After faults stop, every key with a TTL eventually expires.
+- A retried write with an idempotency key is applied once. Each counter value is returned for one
+  idempotency key only, and the counter equals the number of those keys.
+- Five keys move between two prefixes, and every read on any node sees all five under one prefix.
 """
 
 from __future__ import annotations
@@ -38,22 +38,22 @@ TIMED_KEYS = 5
 SIDES = (b"m/a/", b"m/b/")
 NAMES = tuple(b"%d" % number for number in range(5))
 OPEN_MAX = 12
-"""Writes whose outcome is not known yet, and that are sent again."""
+"""Limit on writes with an unknown outcome that are being retried."""
 
 
 @dataclass
 class _Time:
-    """The time of one key."""
+    """The TTL state of one key."""
 
     index: int
-    """At which it began."""
+    """Index of the entry that started the TTL."""
     began: float
     """True time of that commit."""
     ttl_s: float
 
 
 class BeyondConsul(Workload):
-    """See the module."""
+    """Checks key expiry, idempotent writes and the atomicity of moves."""
 
     name = "beyond consul"
 
@@ -61,15 +61,15 @@ class BeyondConsul(Workload):
         super().__init__(bench)
         self._numbers = 0
         self._times: dict[bytes, _Time] = {}
-        self._offices: dict[tuple[NodeId, int], float] = {}
+        self._leader_since: dict[tuple[NodeId, int], float] = {}
         self._open: dict[bytes, Idempotent] = {}
-        """Counted, as far as its client knows, or not."""
+        """Increments that the client is still retrying, whether or not they were applied."""
         self._done: dict[bytes, int] = {}
+        """Maps each idempotency key to the counter value that its write returned."""
         self._forgotten = 0
-        """Keys of writes that the leader's clock took for old."""
-        """Idempotency key -> the number that its write gave."""
+        """Number of idempotency keys that the leader has expired."""
         self._moving = False
-        """The keys that move exist."""
+        """Whether the keys to be moved have been created."""
 
     # -- operations ---------------------------------------------------------------------------
 
@@ -86,7 +86,7 @@ class BeyondConsul(Workload):
             self._move(client, node)
 
     def _count(self, client: Client, node: SimNode) -> None:
-        """Add one; or send again, to any node, what has not been answered."""
+        """Increment the counter, or retry an unacknowledged increment on any node."""
         if self._open and (len(self._open) >= OPEN_MAX or client.rng.random() < 0.6):
             once = client.rng.choice(list(self._open.values()))
             self.bench.note("write sent again")
@@ -102,7 +102,7 @@ class BeyondConsul(Workload):
             self._open.pop(once.key, None)
             if result.value != self._done.get(once.key) and not self._forgotten:
                 known = self._done.get(once.key)
-                raise Violation(f"write {once.key!r} was told {result.value}, and gave {known}")
+                raise Violation(f"write {once.key!r} returned {result.value}, expected {known}")
 
         self.bench.write(client, node, once, told, f"count as {once.key!r}")
 
@@ -143,7 +143,7 @@ class BeyondConsul(Workload):
     # -- time ---------------------------------------------------------------------------------
 
     def started(self, node: SimNode) -> None:
-        """Look over the shoulder of the node's clocks."""
+        """Intercept the node's key expiry proposals."""
         assert node.replica is not None
         timers = node.replica.key_timers
         propose = timers._expire
@@ -158,24 +158,24 @@ class BeyondConsul(Workload):
     def event(self, node: SimNode, what: str, fields: dict[str, object]) -> None:
         if what == "became_leader":
             assert node.replica is not None
-            office = (node.replica.raft.id, node.replica.raft.term)
-            self._offices.setdefault(office, self.bench.now)
+            leader = (node.replica.raft.id, node.replica.raft.term)
+            self._leader_since.setdefault(leader, self.bench.now)
 
     def _check_time(self, node: SimNode, key: bytes, since: int) -> None:
-        """A leader proposes to delete a key: its time is over by any clock."""
+        """Check that the TTL can have elapsed on some clock when a leader proposes an expiry."""
         time = self._times.get(key)
         assert node.replica is not None
         if time is None or time.index != since:
-            return  # it was written anew, and the entry will leave it alone
+            return  # The key was rewritten, so the entry will not delete it.
         raft, bench = node.replica.raft, self.bench
-        office = self._offices.get((raft.id, raft.term), 0.0)
-        began = max(time.began, office)
+        elected = self._leader_since.get((raft.id, raft.term), 0.0)
+        began = max(time.began, elected)
         most = (bench.now - began) * bench.clock_rate_max
         most += bench.steps_since(began) * STEP_MAX_S
         bench.note("key expired")
         if most < time.ttl_s - 1e-6:
             raise Violation(
-                f"{node.name}, leader since {office}, deletes {key!r} of {time} at {bench.now}"
+                f"{node.name}, leader since {elected}, deletes {key!r} of {time} at {bench.now}"
             )
 
     # -- the log ------------------------------------------------------------------------------
@@ -205,10 +205,10 @@ class BeyondConsul(Workload):
 
     def _counted(self, index: int, key: bytes, value: Value) -> None:
         if self._forgotten:
-            return  # by a clock that jumped: who sends again after so long writes again
+            return  # After a clock jump expired the idempotency key, a retry is a new write.
         expected = self._done.setdefault(key, len(self._done) + 1)
         if value != expected:
-            raise Violation(f"{index}: write {key!r} gave {value}, and not {expected}")
+            raise Violation(f"{index}: write {key!r} returned {value}, expected {expected}")
 
     def _expired(self, index: int, keys: tuple[Timed, ...], value: Value) -> None:
         gone = 0
@@ -220,16 +220,16 @@ class BeyondConsul(Workload):
             elif key in self._times and self.bench.oracle.get(key) is None:
                 raise Violation(f"{index}: {key!r} was deleted, though written after {since}")
         if value != gone:
-            raise Violation(f"{index}: {value} keys expired, and not {gone}")
+            raise Violation(f"{index}: {value} keys expired, expected {gone}")
 
     def _check_side(self, keys: list[bytes], where: str) -> None:
         if not any(keys == [side + name for name in NAMES] for side in SIDES):
-            raise Violation(f"{where} saw half a move: {keys}")
+            raise Violation(f"{where} saw a partial move: {keys}")
 
     # -- the end ------------------------------------------------------------------------------
 
     def missing(self) -> str | None:
-        return f"the end of {next(iter(self._times))!r}" if self._times else None
+        return f"the expiry of {next(iter(self._times))!r}" if self._times else None
 
     def finish(self, store: Store) -> None:
         pair = store.get(COUNTER)
@@ -244,4 +244,4 @@ class BeyondConsul(Workload):
 
 
 def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """The log is the judge."""
+    """Ignore the response, because the committed log is checked instead."""

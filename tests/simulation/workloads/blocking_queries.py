@@ -1,10 +1,10 @@
-"""Blocking queries, as HTTP clients make them, on a key and on prefixes, from node to node (RC-64, RC-65).
+"""Workload of HTTP blocking queries on keys and prefixes, across nodes (RC-64, RC-65).
 
-The room's own code runs (``http.kv``, ``http.blocking``, ``http.listing.list_builder``) on the process's
-clock. A watcher asks again with the index that it was given, here or at another node. The index is never
-0; it falls only for a list whose tombstones were reaped, and then the client begins anew, as Consul's do; an
-answer shows nothing newer than its index, and nothing changes without it. After the faults have ended every
-watcher gets to see the last state, and a few last changes must wake everybody whom they concern.
+The real HTTP handlers run on the simulated clock. Each watcher repeats its query with the last index,
+on the same or another node. The index is never 0. It decreases only for a list whose tombstones were
+reaped, and the client then resets it as Consul clients do. A response contains nothing newer than its
+index, and never changes without a new index. After faults stop, every watcher must see the final state,
+and a few final changes must wake all affected watchers.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from tests.simulation.workloads.base import Workload
 from tests.store.reads import list_pairs
 
 SETTINGS = HttpSettings(node_name="sim", list_turn_s=1e9)
-"""A list is built in one turn: real time must not decide anything here."""
+"""Build each list in one iteration, so that wall-clock time cannot affect the run."""
 _PATHS = (
     b"/v1/kv/k/0",
     b"/v1/kv/k/?recurse",
@@ -46,21 +46,21 @@ _PATHS = (
     b"/v1/kv/w/?recurse",
 )
 _CHANGES = ("set a", "delete a", "set b", "delete tree")
-"""Of what nobody else changes; in this order each changes something."""
+"""Final changes to keys that only this workload writes. In this order, none is a no-op."""
 WAKE_S = 1.5
-"""Within so much true time of a node's having a change, in a cluster without faults, the change's watchers
-there know: less than most waits."""
+"""Without faults, watchers must be notified within this time after their node applies a change. It is
+shorter than most wait times.
+"""
 CATCH_UP_S = 5.0
-"""Within so much true time of its being committed every node has a change, in a cluster without faults; a
-tenth of a second is usual."""
+"""Without faults, every node must apply a change within this time of its commit. 0.1 s is typical."""
 
 State = dict[str, tuple[str, int]]
-"""Key -> value and ModifyIndex."""
+"""Maps each key to its value and ModifyIndex."""
 
 
 @dataclass
 class _Watcher:
-    """One client that follows one path."""
+    """A client that watches one path."""
 
     path: bytes
     client: Client = field(repr=False)
@@ -69,21 +69,21 @@ class _Watcher:
     answers: int = 0
     at: SimNode | None = field(default=None, repr=False)
     life: int = 0
-    """Which process it waits at."""
+    """Identifies the node's process that holds the query."""
 
     @property
     def process(self) -> tuple[str, int]:
-        """The process that it asked: name of the machine and number of its life."""
+        """The node name and process number that the query was sent to."""
         return (self.at.name if self.at is not None else "", self.life)
 
     @property
     def waits(self) -> bool:
-        """Whether the process that it asked still lives; a client may learn of its end late."""
+        """Whether that process is still running. The client may notice its exit late."""
         return self.at is not None and self.at.is_up and self.at.life == self.life
 
 
 class BlockingQueries(Workload):
-    """See the module."""
+    """Checks the indexes and wake-ups of blocking queries."""
 
     name = "blocking queries"
     weights = (0.0, 0.0, 0.5)
@@ -94,15 +94,15 @@ class BlockingQueries(Workload):
         self._gates: dict[tuple[str, int], Gate] = {}
         self._watchers: list[_Watcher] = []
         self._reaped = False
-        """Tombstones were forgotten."""
+        """Whether tombstones have been reaped."""
         self._values = 0
         self._poke = 0
-        """Which of the last changes is next."""
+        """Position of the next final change."""
         self._poked: int | None = None
-        """Index of the last change, until everybody concerned knows of it."""
+        """Index of the latest final change, until all affected watchers have seen it."""
         self._poked_at = 0.0
         self._arrived: dict[tuple[str, int], float] = {}
-        """When each process was first seen to have that change."""
+        """The time at which each process was first seen to have applied that change."""
         self._poking = False
         self._poker = Client("poker", self.rng, lambda: None, 0.1)
 
@@ -116,7 +116,7 @@ class BlockingQueries(Workload):
             self.bench.later(0.2, again)
 
     def turn(self, client: Client) -> None:
-        """A plain read of what some watcher watches, or a change of what nobody else changes."""
+        """Read a watched path, or change a key that only this workload writes."""
         node = client.rng.choice(self.bench.up())
         if client.rng.random() < 0.5:
             command = self._change(client.rng.choice(_CHANGES))
@@ -143,7 +143,7 @@ class BlockingQueries(Workload):
         gate = Gate(connections_max=100, requests_max=1000, bytes_max=1 << 20)
         rng = derive(self.bench.seed, f"jitter/{node.name}/{node.life}")
         one_at_a_turn = derive(self.bench.seed, f"turns/{node.name}/{node.life}").random() < 0.5
-        turn_s = 0.0 if one_at_a_turn else 1e9  # real time must not decide anything here
+        turn_s = 0.0 if one_at_a_turn else 1e9  # Keep wall-clock time out of the run.
         lists = Lists(SETTINGS, node.clock)
         blocking = Blocking(node.replica, gate, lists, node.clock, rng, turn_s)
         self._runners[node.name, node.life] = Runner(node.replica, lists, blocking, SETTINGS)
@@ -169,7 +169,7 @@ class BlockingQueries(Workload):
         path, _, query = target.partition(b"?")
         operation = kv.parse("GET", path, query, b"", SETTINGS)
         if isinstance(operation, Response):
-            raise TypeError(f"{target!r} was refused: {operation}")
+            raise TypeError(f"{target!r} was rejected: {operation}")
 
         def send(_replica: Replica, done: Done[Response]) -> None:
             gate = self._gates[life]
@@ -187,7 +187,7 @@ class BlockingQueries(Workload):
         self, watcher: _Watcher, response: Response | None, error: KvnodeError | None
     ) -> None:
         if self.bench.winding_down:
-            # Nobody else does, but watchers go on: what comes last may come of itself.
+            # Watchers continue after other clients stop, because background work may still change keys.
             self.bench.later(watcher.client.think_s, self._watch, watcher)
         if response is None or response.status == 500:
             assert response is not None or isinstance(error, GaveUp)
@@ -229,9 +229,9 @@ class BlockingQueries(Workload):
                 arrived = self._arrived.get(watcher.process)
                 change = f"{_CHANGES[self._poke]} at {self._poked}"
                 if arrived is not None and self.bench.now > arrived + WAKE_S:
-                    raise Violation(f"{watcher} slept through {change}")
+                    raise Violation(f"{watcher} was not woken by {change}")
                 if arrived is None and self.bench.now > self._poked_at + CATCH_UP_S:
-                    raise Violation(f"{watcher.process} has not got {change}")
+                    raise Violation(f"{watcher.process} has not applied {change}")
             if not asleep:
                 self._poked, self._poke = None, self._poke + 1
                 self.bench.note("watchers poked")
@@ -257,7 +257,7 @@ class BlockingQueries(Workload):
 
 
 def _concerns(poke: int, watcher: _Watcher) -> bool:
-    """Whether one of the last changes must wake a watcher."""
+    """Return whether a final change must wake the watcher."""
     if watcher.path.endswith(b"w/a"):
         return poke < 2
     return watcher.path in {b"/v1/kv/?recurse", b"/v1/kv/w/?recurse"}

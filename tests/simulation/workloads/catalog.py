@@ -1,4 +1,4 @@
-"""The workloads that there are. The order is that of the hooks' calls; the names are drawn by."""
+"""The list of all workloads. Their hooks are called in this order."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Readers of the window of changes, who go on from node to node, and reads of the past.
+"""Workload of change feed readers that move between nodes, and of historical reads.
 
-The truth is the difference that each committed entry makes to the oracle's state. A reader keeps nothing but
-its place; whatever node it asks next gives exactly what follows there, or says that the place is compacted,
-and that only when it is. A standing feed parks on a node's watches as the HTTP room's feeds do, and takes
-``Watches.settled`` for its place when it is woken: it misses nothing either.
+The expected changes are computed from the oracle's state after each commit. A reader keeps only its
+position. Any node must return exactly the changes after it, or correctly report that the position is
+compacted. A streaming feed waits on a node's watches like the HTTP feeds do, resumes from
+``Watches.settled``, and must not miss a change either.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ from tests.simulation.node import SimNode
 from tests.simulation.workloads.base import Workload
 
 WINDOWS = (5, 30, 200, 100_000)
-"""Bounds on the changes that are kept, one per seed."""
+"""History size limits, of which each seed picks one."""
 _PREFIXES = (b"", b"f/", b"f/1", b"k/", b"k/0", b"nothing/")
 _KEYS = tuple(b"f/%d" % number for number in range(4))
 
 
 class _Read(NamedTuple):
-    """What a node said."""
+    """A node's response to a change feed read."""
 
     part: Changes | None
-    """None: the place is compacted, or ahead of the node."""
+    """None if the position is compacted or ahead of the node."""
     floor: int
     applied: int
 
 
 class _Past(NamedTuple):
-    """What a node said of a key's past."""
+    """A node's response to a historical read."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     found: bool
@@ -52,7 +52,7 @@ class _Past(NamedTuple):
 
 @dataclass
 class _Reader:
-    """One client's place in the window."""
+    """A client's position in the change history."""
 
     prefix: bytes
     position: Position | None = None
@@ -60,7 +60,7 @@ class _Reader:
 
 
 class ChangeFeed(Workload):
-    """Writes of its own under ``f/``, and readers of everything."""
+    """Writes under ``f/``, and checks the change feed for all keys."""
 
     name = "change feed"
 
@@ -68,18 +68,18 @@ class ChangeFeed(Workload):
         super().__init__(bench)
         self._readers = [_Reader(prefix) for prefix in _PREFIXES]
         self._rows: dict[bytes, bytes] = {}
-        """The oracle's keys as they lie in its store: equal ones are not decoded again."""
+        """The oracle's encoded rows, kept to avoid decoding unchanged ones again."""
         self._state: dict[bytes, KVPair] = {}
         self._changes: list[tuple[int, bytes, KVPair | None, KVPair | None]] = []
         self._order: list[tuple[int, bytes]] = []
-        """Index and key of each of them."""
+        """The index and key of each expected change."""
 
     @classmethod
     def window(cls, seed: int) -> int:
-        """How many changes are kept in a seed."""
+        """Return the history size limit for a seed."""
         return WINDOWS[seed % len(WINDOWS)]
 
-    # -- the truth --------------------------------------------------------------------------------
+    # -- expected changes -------------------------------------------------------------------------
 
     def committed(self, index: int, command: Command, value: Value) -> None:
         if isinstance(command, TrimHistory):
@@ -107,18 +107,18 @@ class ChangeFeed(Workload):
         return [change for change in self._changes[start:stop] if change[1].startswith(prefix)]
 
     def _as_of(self, key: bytes, index: int) -> KVPair | None:
-        """What a key was: the old value of its next change, or what it is."""
+        """Return a key's value at an index: the old value of its next change, or the current value."""
         for change in self._changes[bisect_left(self._order, (index + 1, b"")) :]:
             if change[1] == key:
                 return change[2]
         return self._state.get(key)
 
     def _check(self, who: str, reader: _Reader, since: Position, read: _Read) -> None:
-        """Compare what a node told with the truth, and move the reader's place."""
+        """Compare a response with the expected changes, and advance the reader's position."""
         low = since.index if since.key is None else since.index - 1
         if read.part is None:
             if read.floor <= low <= read.applied:
-                raise Violation(f"{who}: {since} is said to be compacted at {read.floor}")
+                raise Violation(f"{who}: {since} is wrongly reported as compacted at {read.floor}")
             if low > read.applied:
                 raise Violation(f"{who}: {since} is ahead of {read.applied}, and was read before")
             if low < read.floor:
@@ -130,7 +130,7 @@ class ChangeFeed(Workload):
         told = [_plain(change) for change in read.part.found]
         truth = self._between(since, read.part.position, reader.prefix)
         if told != truth:
-            raise Violation(f"{who}: {reader.prefix!r} from {since}: told {told}, was {truth}")
+            raise Violation(f"{who}: {reader.prefix!r} from {since}: got {told}, expected {truth}")
         if read.part.complete and read.part.position != (read.applied, None):
             raise Violation(f"{who}: complete at {read.part.position}, applied {read.applied}")
         reader.position = read.part.position
@@ -180,9 +180,9 @@ class ChangeFeed(Workload):
         def answered(read: _Read | None, error: KvnodeError | None) -> None:
             reader.busy = False
             if read is None:
-                return  # the place stays: whoever is asked next tells the same
+                return  # Keep the position and retry later.
             if since is None:
-                assert read.part is not None, "it begins now"
+                assert read.part is not None, "a new feed starts at the current position"
                 reader.position = read.part.position
             else:
                 self._check(node.name, reader, since, read)
@@ -211,7 +211,7 @@ class ChangeFeed(Workload):
 
         self.bench.read(client, node, f"{key!r} {back} back", look, answered)
 
-    # -- standing feeds ---------------------------------------------------------------------------
+    # -- streaming feeds --------------------------------------------------------------------------
 
     def started(self, node: SimNode) -> None:
         assert node.replica is not None
@@ -225,7 +225,7 @@ class ChangeFeed(Workload):
         watches = replica.watches
 
         def woken(_index: int) -> None:
-            assert reader.position is not None, "set before it parks"
+            assert reader.position is not None, "set before the feed waits"
             if watches.settled > reader.position.index:
                 settled = Position(watches.settled, None)
                 if missed := self._between(reader.position, settled, reader.prefix):
@@ -282,4 +282,4 @@ def _as_key(position: Position) -> tuple[int, bytes]:
 
 
 def _ignore(_result: Result | None, _error: KvnodeError | None) -> None:
-    """Whatever became of it is in the log."""
+    """Ignore the response, because the committed log is checked instead."""

@@ -1,9 +1,9 @@
-"""Events, and the parameters by which the leader looks after the members.
+"""Workload for user events and the autopilot configuration.
 
-- Every node holds the newest events that were committed, up to where it has applied, in their order: none is
-  lost, none is there twice, through restarts, compaction and snapshots.
-- Whoever waits for events is told of each that comes, and of none before it was applied.
-- The parameters are those of the last change that was committed; a cas that lost changed nothing.
+- Each node holds the latest events up to its applied index, in order and without gaps or
+  duplicates, across restarts, compaction and snapshots.
+- An event watcher is notified of every event, and never before the event is applied.
+- The configuration is that of the last committed change. A failed cas changes nothing.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NS = 10**9
 
 
 class Control(Workload):
-    """See the module."""
+    """Checks user events and autopilot configuration updates."""
 
     name = "control"
     weights = (0.0, 0.0, 1.0, 3.0)
@@ -42,9 +42,9 @@ class Control(Workload):
         """Index and id of every event that was committed."""
         self._parameters: AutopilotConfiguration | None = None
         self._told: dict[str, int] = {}
-        """Node -> newest event that its standing watch has seen."""
+        """The latest event that each node's watch has seen."""
         self._compared: dict[str, tuple[int, tuple[Event, ...]]] = {}
-        """Node -> how many had been committed up to where it was, and what it held: found to be right."""
+        """For each node, the event count and contents that were last verified."""
 
     def turn(self, client: Client) -> None:
         rng, bench = client.rng, self.bench
@@ -56,7 +56,7 @@ class Control(Workload):
             bench.write(client, node, EventFire(event_id, "e", b"%d" % self._numbers), _ignore)
         elif kind == "set":
             known = 0 if self._parameters is None else self._parameters.modify_index
-            # Members of a simulated cluster must become voters soon after the healing.
+            # Keep the settings short enough that nodes become voters soon after healing.
             stable_ns = rng.choice((0, _NS // 2, _NS))
             command = AutopilotSet(
                 rng.random() < 0.5, rng.choice((1, 5)) * _NS, 250, 0, stable_ns, "", False, "",
@@ -66,7 +66,7 @@ class Control(Workload):
         else:
             bench.read(client, node, "events", lambda store: len(store.events()), _ignore)
 
-    # -- what must hold -----------------------------------------------------------------------
+    # -- invariants ---------------------------------------------------------------------------
 
     def committed(self, index: int, command: Command, value: Value) -> None:
         if isinstance(command, EventFire):
@@ -77,7 +77,7 @@ class Control(Workload):
             fits = command.cas in (None, 0 if known is None else known.modify_index)
             if value is not fits:
                 raise Violation(
-                    f"{command} at {index} answered {value}, the parameters were {known}"
+                    f"{command} at {index} returned {value}; the configuration was {known}"
                 )
             if fits:
                 created = index if known is None else known.create_index
@@ -88,13 +88,13 @@ class Control(Workload):
         self._watch(node)
 
     def _watch(self, node: SimNode) -> None:
-        """Read and watch in one go, as a blocking query does; once more after each call."""
+        """Read and register a watch atomically, as a blocking query does. Repeats after each wake-up."""
         replica = node.replica
         assert replica is not None
 
         def changed(index: int) -> None:
             if index > replica.store.applied_index:
-                raise Violation(f"{node.name}: told of event {index} before it was applied")
+                raise Violation(f"{node.name}: notified of event {index} before it was applied")
             self._watch(node)
 
         self._told[node.name] = _newest(replica.store)
@@ -105,7 +105,7 @@ class Control(Workload):
         store = node.replica.store
         if self._told.get(node.name) != _newest(store):
             raise Violation(
-                f"{node.name}: a watch of events slept from {self._told.get(node.name)} to {_newest(store)}"
+                f"{node.name}: event watch missed {self._told.get(node.name)} to {_newest(store)}"
             )
         self._compare(node.name, store)
 
@@ -123,7 +123,9 @@ class Control(Workload):
     def finish(self, store: Store) -> None:
         self._compare("the end", store)
         if store.autopilot() != self._parameters:
-            raise Violation(f"at the end {store.autopilot()}, not {self._parameters}")
+            raise Violation(
+                f"the final configuration is {store.autopilot()}, not {self._parameters}"
+            )
 
 
 def _newest(store: Store) -> int:

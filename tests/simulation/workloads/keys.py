@@ -1,7 +1,7 @@
-"""Keys and values: set, compare-and-set, delete, delete a tree, read and list.
+"""Key-value workload: set, compare-and-set, delete, recursive delete, read and list.
 
-The clients' history must be linearizable, key by key; the index that linearizable reads show never
-falls; at the end nothing acknowledged is missing.
+The history of each key must be linearizable. The index of linearizable reads must never decrease, and
+the final state must include every acknowledged write.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _KINDS = ("set", "cas", "read", "list", "delete", "tree")
 _WEIGHTS = (8, 4, 8, 1, 2, 0.2)
 
 Found = dict[str, tuple[str, int]]
-"""Key -> value and ModifyIndex."""
+"""Maps each key to its value and ModifyIndex."""
 
 
 class Keys(Workload):
-    """See the module."""
+    """Records key-value operations and checks them for linearizability."""
 
     name = "keys"
     weights = (10.0,)
@@ -38,7 +38,7 @@ class Keys(Workload):
         self._values = 0
         self._names = [f"k/{number}" for number in range(bench.swarm.keys)]
         self._reads: list[tuple[float, float, int]] = []
-        """Call, return, and the index that the read showed."""
+        """The call time, return time and index of each linearizable read."""
 
     def turn(self, client: Client) -> None:
         rng = client.rng
@@ -105,7 +105,7 @@ class Keys(Workload):
         self._check_final_state(store)
 
     def _check_read_indexes(self) -> None:
-        """The index that a linearizable read shows never falls from one to a later one (RC-64)."""
+        """Check that the index never decreases from one linearizable read to a later one (RC-64)."""
         highest = 0
         by_return = sorted(self._reads, key=lambda r: r[1])
         position = 0
@@ -117,7 +117,7 @@ class Keys(Workload):
                 raise Violation(f"a read showed index {index} after one had shown {highest}")
 
     def _check_final_state(self, store: Store) -> None:
-        """Whatever a last write acknowledged is there (the history says so, too)."""
+        """Check that each key's last acknowledged write is present, independently of the history check."""
         operations = self.bench.recorder.operations
         newest: dict[str, tuple[int, str | None]] = {}
         for op in operations:
@@ -137,7 +137,7 @@ def _first(item: tuple[int, str | None]) -> int:
 
 
 class _Call:
-    """One operation of one client: noted for every key that it touches."""
+    """A client operation, recorded once for each key that it touches."""
 
     def __init__(
         self,

@@ -1,13 +1,14 @@
-"""Commands that touch thousands of keys, on machines where work takes time.
+"""Workload of commands that touch thousands of keys, with simulated CPU time.
 
-One client restores a large state, with a session that holds many locks and with keys that expire all at
-once, and then ends the session, and copies and deletes trees. The others write single keys meanwhile.
+One client restores a large state that includes a session with many locks and many keys that expire
+together. It then destroys the session, and copies and deletes prefixes. The other clients write single
+keys.
 
-No leader may lose its office by that (RC-69): where nothing else is wrong, nobody is elected after the first
-of these commands. Version 0.1.0 applies each of them in one turn, so clusters of two versions are excepted.
+Without other faults, these commands must not cause an election (RC-69). Mixed-version clusters are
+exempt, because version 0.1.0 applies each command in one event-loop iteration.
 
-What is restored replaces everything, also what other workloads count on, so it never takes part beside them:
-see ``tests/simulation/test_long_commands.py``.
+A restore replaces the state that other workloads depend on, so this workload only runs on its own. See
+``tests/simulation/test_long_commands.py``.
 """
 
 from __future__ import annotations
@@ -30,12 +31,12 @@ from tests.store.restores import key_row, pieces, session_row
 
 LOCKED, TIMED, COPIED, DELETED = b"l/", b"t/", b"c/", b"d/"
 KEYS = {LOCKED: 600, TIMED: 150, COPIED: 1000, DELETED: 3000}
-"""How many under each prefix. In one turn, most of them would take longer than an election time-out."""
+"""Keys per prefix. Applied in one iteration, most would take longer than an election timeout."""
 ROWS_PER_PIECE = 500
 
 
 class LongCommands(Workload):
-    """See the module."""
+    """Checks that long commands do not cost the leader its leadership."""
 
     name = "long commands"
     weights = (0.0,)
@@ -74,7 +75,7 @@ class LongCommands(Workload):
             names = [prefix + b"%04d" % number for number in range(KEYS[prefix])]
             rows += [key_row(name, session=session, ttl_ns=ttl_ns) for name in names]
         tree, key = TxnOp(Verb.DELETE_TREE, DELETED), TxnOp(Verb.SET, DELETED + b"0007", b"new")
-        # The last one is not prepared: all of its work is done in its place.
+        # The last delete is not precomputed, so all of its work happens when it is applied.
         deletions = (KvDeleteTree(DELETED), Txn((tree, key), 0), Txn((key, tree), 0))
         work: list[Command] = [
             SessionDestroy(holder),
@@ -84,7 +85,7 @@ class LongCommands(Workload):
         rng.shuffle(work)
         return pieces(rows, ROWS_PER_PIECE, holder) + work
 
-    # -- what must be true --------------------------------------------------------------------
+    # -- invariants ---------------------------------------------------------------------------
 
     def committed(self, index: int, command: Command, value: Value) -> None:
         if isinstance(
@@ -97,8 +98,8 @@ class LongCommands(Workload):
         swarm = self.bench.swarm
         is_undisturbed = swarm.record_s and not swarm.faults and not swarm.mixed
         if what == "became_leader" and self._last and is_undisturbed:
-            raise Violation(f"{node.name} was elected, and nothing was wrong but {self._last}")
+            raise Violation(f"{node.name} was elected without a fault, after {self._last}")
 
 
 def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """The log is the judge."""
+    """Ignore the response, because the committed log is checked instead."""

@@ -1,14 +1,13 @@
-"""The service registry: TTL checks, the sessions that are bound to them, and the members' own health.
+"""Catalog workload: TTL checks, sessions bound to checks, and the health of cluster members.
 
-Judged by the order of the log and by true time, with rules written down here a second time:
+An independent model checks these invariants against the log order and true time:
 
-- a TTL check is expired only when its TTL has passed by the leader's clock since it was registered or last
-  reported, whoever leads (RC-61);
-- a session that is bound to a check ends in the very entry in which the check turns critical or goes, and is
-  not made while it is;
-- the indexes of reads do not fall during a node's life, and are never ahead of what it has applied (RC-40);
-- after the faults have ended, checks that nobody reports do expire, and exactly the members that are up are
-  healthy.
+- A TTL check expires only after its TTL has passed on the leader's clock since its registration
+  or last update, across leader changes (RC-61).
+- A session is invalidated by the same entry that makes its check critical or removes it. A session
+  cannot be created on a critical check.
+- Read indexes never decrease within a process, and never exceed its applied index (RC-40).
+- After faults stop, checks without updates expire, and exactly the running members are healthy.
 """
 
 from __future__ import annotations
@@ -44,22 +43,22 @@ from tests.simulation.node import SimNode
 from tests.simulation.workloads.base import Workload
 
 SERVICES = 3
-"""So many services, on any node."""
+"""Number of services, each of which may be registered on any node."""
 _INDEXES = (NODE_INDEX, SERVICE_INDEX, CHECK_INDEX)
 _TABLES = len(_INDEXES)
 
 
 @dataclass
 class _Life:
-    """One check since it was registered or reported last."""
+    """The state of a check since its registration or last update."""
 
     ttl_s: float
     safe_since: float
-    """When the newest report in the log was asked for: its clock began then, or later."""
+    """When the last committed update was sent. The TTL restarted no earlier than this."""
 
 
 class Registry(Workload):
-    """See the module."""
+    """Checks TTL expiry, session invalidation and catalog indexes."""
 
     name = "registry"
 
@@ -68,11 +67,11 @@ class Registry(Workload):
         self._numbers = 0
         self._checks: dict[tuple[str, str], _Life] = {}
         self._asked: dict[str, float] = {}
-        """By the output of a report: when it was asked for. An output is used once."""
+        """The send time of each check update, keyed by its unique output."""
         self._sessions: dict[str, tuple[str, str]] = {}
-        """By id: node and check that a session is bound to, while it lives."""
+        """The node and check that each live session is bound to, by session ID."""
         self._seen: dict[str, tuple[int, ...]] = {}
-        """By node: the indexes that its store had."""
+        """The catalog indexes last seen on each node."""
 
     # -- operations ---------------------------------------------------------------------------
 
@@ -147,7 +146,7 @@ class Registry(Workload):
                     self._expired(index, node, check_id)
                 else:
                     found = self.bench.oracle.registry().check(node, check_id)
-                    assert found is not None, "it was just reported"
+                    assert found is not None, "it was just updated"
                     self._reported(index, found._replace(status=status, output=output))
             case SessionCreate(session_id=session_id, node=node, node_checks=checks):
                 if value is True and MEMBER_CHECK in checks and len(checks) > 1:
@@ -165,7 +164,7 @@ class Registry(Workload):
             return
         asked = self._asked.get(check.output)
         if asked is None:
-            raise Violation(f"{index}: {check} holds an output that nobody sent")
+            raise Violation(f"{index}: {check} has an output that no client sent")
         ttl_s = check.definition.ttl_ns / 1e9
         before = self._checks.get((check.node, check.check_id))
         since = asked if before is None else max(asked, before.safe_since)
@@ -178,7 +177,7 @@ class Registry(Workload):
         passed += bench.steps_since(life.safe_since) * STEP_MAX_S
         bench.note("check expired")
         if passed < life.ttl_s - 2 * bench.swarm.tick_s:
-            raise Violation(f"{index}: {check_id} on {node} is ended too early: {life}")
+            raise Violation(f"{index}: {check_id} on {node} expired too early: {life}")
 
     def _look_at_sessions(self, index: int, command: Command) -> None:
         registry = self.bench.oracle.registry()
@@ -188,17 +187,17 @@ class Registry(Workload):
             sound = all(check is not None and check.status != CRITICAL for check in checks)
             doomed = isinstance(command, SessionDestroy) and command.session_id == session_id
             if alive and not sound:
-                raise Violation(f"{index}: {session_id} goes on after the end of its check")
+                raise Violation(f"{index}: {session_id} outlived its check")
             if not alive:
                 del self._sessions[session_id]
                 if sound and not doomed:
-                    raise Violation(f"{index}: {session_id} ended although its checks are sound")
+                    raise Violation(f"{index}: {session_id} was invalidated with healthy checks")
                 self.bench.note("session ended with its check")
 
     # -- the nodes ----------------------------------------------------------------------------
 
     def started(self, node: SimNode) -> None:
-        # What its last life had applied without a sync may be lost.
+        # A restart may lose applied state that was not synced.
         self._seen.pop(node.name, None)
 
     def applied(self, node: SimNode) -> None:
@@ -208,7 +207,7 @@ class Registry(Workload):
         seen = tuple(registry.index(name) for name in _INDEXES)
         before = self._seen.get(node.name, (0,) * _TABLES)
         if any(new < old for new, old in zip(seen, before, strict=True)):
-            raise Violation(f"{node.name}: the registry's indexes fell from {before} to {seen}")
+            raise Violation(f"{node.name}: the catalog indexes decreased from {before} to {seen}")
         if max(seen) > store.applied_index:
             raise Violation(f"{node.name}: {seen} is ahead of {store.applied_index}")
         self._seen[node.name] = seen
@@ -229,15 +228,15 @@ class Registry(Workload):
         found = {session.session_id for session in store.sessions()}
         lost = [session_id for session_id in self._sessions if session_id not in found]
         if lost:
-            raise Violation(f"sessions {lost} should be there")
+            raise Violation(f"sessions {lost} are missing")
 
 
 def _as_transaction(command: Register) -> Txn:
-    """Return operations that do the same."""
+    """Return a transaction that is equivalent to the registration."""
     assert command.service is not None
     records = map(AnyRecord.of, (command.service, *command.checks))
     return Txn(tuple([TxnOp(Verb.SET, b"", record=record) for record in records]), 10_000)
 
 
 def _ignore(_value: Result | None, _error: KvnodeError | None) -> None:
-    """The log is the judge."""
+    """Ignore the response, because the committed log is checked instead."""

@@ -1,15 +1,15 @@
-"""Restores: pieces staged through whatever node, the end put in place, given up, and overtaken.
+"""Restore workload: restores are staged through any node, then finished, abandoned or superseded.
 
-It replaces everything, also what other workloads count on, so it never takes part beside them: see
+A restore replaces the state that other workloads depend on, so this workload only runs on its own. See
 ``tests/simulation/test_restores.py``.
 
-- A state is whole: every node shows all keys of one restore and none of another, at any moment, also in a
-  stale read, during a rebuild, or right after a crash. At feature level 2 most restores are complete, and
-  then the same holds for their sessions, catalog, prepared queries and ACLs together with the keys.
-- The index of the keys rises with every restore, and never falls, at any node. After a complete restore it is
-  above the index of the archive.
-- What is not sound changes nothing, and is answered so; whoever was overtaken is told.
-- Each answer is what the log says (``Bench``), and at the end all nodes hold the same.
+- Restores are atomic. Every node always shows all keys of exactly one restore, even in a stale
+  read, during a rebuild or after a crash. At feature level 2, most restores are complete, and
+  atomicity then also covers sessions, the catalog, prepared queries and ACLs.
+- The KV index increases with every restore and never decreases on any node. After a complete
+  restore, it exceeds the archive's index.
+- An invalid or superseded restore changes nothing, and its response reports that.
+- Every response matches the oracle (``Bench``), and all nodes converge.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _TRIES_MAX = 12
 
 @dataclass
 class _Job:
-    """One restore on its way."""
+    """A restore in progress."""
 
     commands: list[Command]
     tries: int = 0
@@ -48,7 +48,7 @@ class _Job:
 
 
 class Restores(Workload):
-    """See the module."""
+    """Checks that restores are atomic and that indexes keep increasing."""
 
     name = "restores"
     weights = (0.0,)
@@ -58,9 +58,9 @@ class Restores(Workload):
         self._numbers = 0
         self._values = 0
         self._jobs: dict[str, _Job] = {}
-        """By client."""
+        """The restore in progress for each client."""
         self._newest: dict[tuple[str, int], int] = {}
-        """Machine and life -> the index of its keys when it was last looked at."""
+        """The last observed KV index for each (node, process)."""
         self._unsound: set[str] = set()
 
     def turn(self, client: Client) -> None:
@@ -70,15 +70,15 @@ class Restores(Workload):
         if job is None and rng.random() < 0.25:
             job = self._jobs[client.name] = self._new_job(client)
         dice = rng.random()
-        # A released version would not propose a command that it does not know.
+        # The released build cannot propose commands that it does not know.
         if (
             job is not None
             and dice < 0.8
             and (node.build.is_current or not level_of(job.commands[-1]))
         ):
-            self._go_on(client, node, job)
+            self._send_next_step(client, node, job)
         elif dice < 0.9:
-            self.bench.read(client, node, "list g/", _whole, _ignore)
+            self.bench.read(client, node, "list g/", _check_atomic, _ignore)
         else:
             self._values += 1
             key = b"w/%d" % rng.randrange(4)
@@ -109,8 +109,8 @@ class Restores(Workload):
             commands[-1] = RestoreDrop(restore_id)
         return _Job(commands)
 
-    def _go_on(self, client: Client, node: SimNode, job: _Job) -> None:
-        """Each step may be repeated, whatever became of it."""
+    def _send_next_step(self, client: Client, node: SimNode, job: _Job) -> None:
+        """Send the restore's next step. Every step is safe to retry."""
         command = job.commands[job.done]
 
         def answered(result: Result | None, error: KvnodeError | None) -> None:
@@ -128,16 +128,16 @@ class Restores(Workload):
         text = f"{type(command).__name__} {command[0][:8]} {job.done}"
         self.bench.write(client, node, command, answered, text)
 
-    # -- what must be true ------------------------------------------------------------------------
+    # -- invariants -------------------------------------------------------------------------------
 
     def applied(self, node: SimNode) -> None:
         assert node.replica is not None
         store = node.replica.store
-        _whole(store)
+        _check_atomic(store)
         life = (node.name, node.life)
         newest = store.kv_index()
         if newest < self._newest.get(life, 0):
-            raise Violation(f"{node.name}: the index of the keys fell to {newest}")
+            raise Violation(f"{node.name}: the KV index decreased to {newest}")
         self._newest[life] = newest
         if prefix_index(store, PREFIX) < store.restored_index:
             raise Violation(f"{node.name}: the index of a read is below that of the last restore")
@@ -151,32 +151,32 @@ class Restores(Workload):
         if value is True and command.acls:
             self.bench.note("restored completely")
         if value is None and command.restore_id not in self._unsound:
-            raise Violation(f"{index}: a sound restore was refused")
+            raise Violation(f"{index}: a valid restore was rejected")
         if value is True and command.restore_id in self._unsound:
-            raise Violation(f"{index}: {command} was carried out although it is not sound")
+            raise Violation(f"{index}: {command} is invalid but was applied")
         if is_newest and oracle.staging() is not None:
-            raise Violation(f"{index}: a restore left something staged")
+            raise Violation(f"{index}: a restore left staged data behind")
 
     def finish(self, store: Store) -> None:
-        _whole(store)
+        _check_atomic(store)
 
 
-def _whole(store: Store) -> int:
-    """All keys of one restore, or none of any."""
+def _check_atomic(store: Store) -> int:
+    """Check that the store holds all keys of exactly one restore, or none at all."""
     pairs = list_pairs(store, PREFIX)
     values = {pair.value for pair in pairs}
     if len(values) > 1 or (pairs and len(pairs) != int(pairs[0].value.split()[-1])):
         raise Violation(f"a mix of states: {len(pairs)} keys of {sorted(values)}")
     newest = getattr(store, "data_index", store.applied_index)  # released versions have no offset
     if any(pair.modify_index > newest for pair in pairs):
-        raise Violation(f"a key is of the future: {pairs}")
+        raise Violation(f"a key's index is ahead of the store: {pairs}")
     number, highest = map(int, pairs[0].value.split()[:3:2]) if pairs else (0, 0)
     found = _generations(store)
     if len(set(found.values())) > 1 or (highest and found["nodes"] != (number,)):
         raise Violation(f"a mix of states: keys of {number}, but {found}")
     if highest:
         sessions = {int(session.session_id[:8]) for session in store.sessions()}
-        if sessions - {number}:  # its own may have expired
+        if sessions - {number}:  # Its own sessions may have expired.
             raise Violation(f"a mix of states: keys of {number}, but sessions of {sessions}")
         lowest = min(
             store.kv_index(), store.registry().newest_index(), read_acl_index(store.engine.get)
@@ -216,4 +216,4 @@ def _generations(store: Store) -> dict[str, tuple[int, ...]]:
 
 
 def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """The log is the judge."""
+    """Ignore the response, because the committed log is checked instead."""

@@ -1,15 +1,14 @@
-"""Sessions and locks: create, renew, destroy, let expire; acquire and release.
+"""Session and lock workload: create, renew, destroy, expire, acquire and release.
 
-Judged by the order of the log and by true time, with rules written down here a second time:
+An independent model checks these invariants against the log order and true time:
 
-- a session that nobody destroyed ends only when twice its TTL has passed by the leader's clock since it
-  was made or last renewed, whoever leads (RC-61), or when its node was no member at some moment of its
-  life: a node that is a member again does not save it;
-- a renewal that was answered found the session alive at some moment after it was asked for;
-- a lock has one holder at a time by index; ending a session releases or deletes what it holds;
-- nobody locks a key before the lock-delay has passed that the end of its holder began, through changes
-  of leader, restarts and snapshots (RC-62);
-- after the faults have ended, sessions that nobody renews do end.
+- A session expires only after twice its TTL has passed on the leader's clock since its creation
+  or last renewal, across leader changes (RC-61). It may also be invalidated if its node was ever
+  not a member during the session, even if the node has rejoined.
+- A successful renewal means that the session was alive at some time after the request was sent.
+- A lock has at most one holder at each index. Ending a session releases or deletes its keys.
+- No key is locked during its lock-delay, across leader changes, restarts and snapshots (RC-62).
+- After faults stop, sessions that are not renewed expire.
 """
 
 from __future__ import annotations
@@ -43,12 +42,12 @@ from tests.simulation.workloads.base import Workload
 
 LOCKS = 3
 ALIVE_MAX = 6
-"""So many sessions at a time, so that they compete."""
+"""Limit on concurrent sessions, low enough that they compete for locks."""
 
 
 @dataclass
 class _Life:
-    """One session, from its first commit on."""
+    """The model of one session, from its commit onward."""
 
     session_id: str
     ttl_s: float
@@ -56,21 +55,22 @@ class _Life:
     behavior: int
     node: str
     checked: bool
-    """Tied to its node's membership."""
+    """Whether the session is bound to its node's membership."""
     orphaned: bool
-    """So tied, and its node was no member once."""
+    """Whether the session is bound to a node that was at some point not a member."""
     safe_since: float
-    """When its time began anew at the earliest: it was committed, or a renewal was asked for that
-    was answered."""
+    """The earliest possible start of the current TTL: the commit, or the send time of a successful
+    renewal.
+    """
     ended: float | None = None
     doomed: bool = False
-    """A client asked to destroy it."""
+    """Whether a client has requested its destruction."""
     earlier: list[float] = field(default_factory=list, repr=False)
-    """What ``safe_since`` was before, and when other answered renewals were asked for."""
+    """Earlier values of ``safe_since``, and the send times of other successful renewals."""
 
 
 class Sessions(Workload):
-    """See the module."""
+    """Checks session expiry, mutual exclusion and lock-delays."""
 
     name = "sessions"
 
@@ -81,9 +81,10 @@ class Sessions(Workload):
         self._lives: dict[str, _Life] = {}
         self._holders: dict[bytes, str] = {}
         self._delays: dict[bytes, tuple[int, float, float]] = {}
-        """Key -> index, true time and seconds of the lock-delay that was begun last, until it was over: the
-        key was locked again, or the delay forgotten."""
-        self._offices: dict[tuple[NodeId, int], float] = {}
+        """The index, true start time and duration of each key's latest lock-delay. It is removed when
+        the key is locked again or the delay is cleared.
+        """
+        self._leader_since: dict[tuple[NodeId, int], float] = {}
         """When a node was first seen to lead a term."""
         self._keys = [b"l/%d" % number for number in range(LOCKS)]
 
@@ -96,7 +97,7 @@ class Sessions(Workload):
             self._create(client)
             return
         node = rng.choice(self.bench.up())
-        # Now and then one that ended long ago: it must stay so.
+        # Sometimes use a session that ended long ago, which must stay invalid.
         life = rng.choice(alive) if rng.random() < 0.95 else rng.choice(list(self._lives.values()))
         key = rng.choice(self._keys)
         self._values += 1
@@ -139,7 +140,7 @@ class Sessions(Workload):
         bench.write(client, rng.choice(bench.up()), command, created)
 
     def _keep(self, ttl_s: float, session_id: str, times: int) -> None:
-        """The owner renews a few times, each well before the time is over."""
+        """Renew a session a few times, well before each deadline."""
         up = self.bench.up()
         if not times or not up or self.bench.winding_down:
             return
@@ -164,18 +165,18 @@ class Sessions(Workload):
                 life.safe_since = max(life.safe_since, called)
                 bench.note("session renewed")
             elif life.ended is None and not self._may_end(life, bench.now):
-                raise Violation(f"{life} lives, but a renewal at {bench.now} did not find it")
+                raise Violation(f"{life} is alive, but a renewal at {bench.now} did not find it")
 
         bench.ask(client, node, f"renew {life.session_id[:8]}", send, answered)
 
     # -- time ---------------------------------------------------------------------------------
 
     def _may_end(self, life: _Life, now: float) -> bool:
-        """Whether the session's end may be under way for a good reason."""
+        """Return whether the session may legitimately be ending."""
         return life.doomed or life.checked or self._is_over(life, life.safe_since, now)
 
     def _is_over(self, life: _Life, since: float, now: float) -> bool:
-        """Whether twice the TTL can have passed by any clock, but for one step between two looks."""
+        """Return whether twice the TTL can have passed on some clock, within timer granularity."""
         if not life.ttl_s:
             return False
         bench = self.bench
@@ -187,8 +188,8 @@ class Sessions(Workload):
         assert node.replica is not None or what != "session_expired"
         if what == "became_leader":
             assert node.replica is not None
-            office = (node.replica.raft.id, node.replica.raft.term)
-            self._offices.setdefault(office, self.bench.now)
+            leader = (node.replica.raft.id, node.replica.raft.term)
+            self._leader_since.setdefault(leader, self.bench.now)
         elif what == "session_expired":
             assert node.replica is not None
             life = self._lives.get(fields["session"])
@@ -198,20 +199,20 @@ class Sessions(Workload):
                 self.bench.note("session ended with its node")
                 return
             raft = node.replica.raft
-            office = self._offices.get((raft.id, raft.term), 0.0)
+            elected = self._leader_since.get((raft.id, raft.term), 0.0)
             self.bench.note("session expired")
-            # One that was replaced without knowing it cannot commit what its successor has renewed since.
-            later = [began for (_, term), began in self._offices.items() if term > raft.term]
+            # A deposed leader cannot commit the expiry of a session that its successor has renewed.
+            later = [began for (_, term), began in self._leader_since.items() if term > raft.term]
             replaced = min(later, default=float("inf"))
             known = [since for since in (*life.earlier, life.safe_since) if since < replaced]
-            if not self._is_over(life, max([office, *known]), self.bench.now):
-                raise Violation(f"{node.name}, leader since {office}, ends {life} too early")
+            if not self._is_over(life, max([elected, *known]), self.bench.now):
+                raise Violation(f"{node.name}, leader since {elected}, expires {life} too early")
 
     # -- the log ------------------------------------------------------------------------------
 
     def committed(self, index: int, command: Command, value: Value) -> None:
         if self.bench.oracle.session_index() == index and not isinstance(command, SessionCreate):
-            # Whatever ended it: its own entry, or the end of what it was tied to.
+            # The session may have been ended directly or through its node or checks.
             for life in self._lives.values():
                 if life.ended is None and self.bench.oracle.session(life.session_id) is None:
                     self._ended(index, life)
@@ -241,7 +242,7 @@ class Sessions(Workload):
         if _is_own(command.session_id) and command.session_id not in self._lives:
             checked = NODE_CHECK in command.node_checks
             membership = self.bench.invariants.membership
-            assert membership is not None, "somebody leads"
+            assert membership is not None, "a leader has committed a membership"
             self._lives[command.session_id] = _Life(
                 command.session_id,
                 command.ttl_ns / 1e9,
@@ -257,7 +258,7 @@ class Sessions(Workload):
         now = self.bench.now
         life.ended = now
         if not self._may_end(life, now):
-            raise Violation(f"{index}: {life} was ended although nobody may")
+            raise Violation(f"{index}: {life} was invalidated without cause")
         for key in [key for key, holder in self._holders.items() if holder == life.session_id]:
             del self._holders[key]
             if life.delay_s:
@@ -277,7 +278,9 @@ class Sessions(Workload):
         else:
             expected = self._delays.get(key, (0, 0.0, 0.0))[0] <= command.as_of
         if value is not expected:
-            raise Violation(f"{index}: {command} gave {value} and not {expected}, held by {holder}")
+            raise Violation(
+                f"{index}: {command} gave {value}, expected {expected}, held by {holder}"
+            )
         if not value or holder is not None:
             return
         self._holders[key] = session
@@ -286,7 +289,7 @@ class Sessions(Workload):
             self._delay_over(index, command, key)
 
     def _delay_over(self, index: int, command: Command, key: bytes) -> None:
-        """A command that ends a lock-delay: by any clock it may be over."""
+        """Check that the lock-delay can have elapsed on some clock when a command ends it."""
         _, ended, delay_s = self._delays.pop(key)
         passed = (self.bench.now - ended) * self.bench.clock_rate_max
         if passed < delay_s and not self.bench.steps_since(ended):
@@ -304,7 +307,7 @@ class Sessions(Workload):
         alive = [life.session_id for life in self._lives.values() if life.ended is None]
         found = [found.session_id for found in store.sessions() if _is_own(found.session_id)]
         if sorted(alive) != found:
-            raise Violation(f"sessions {found}, and not {alive}")
+            raise Violation(f"sessions {found}, expected {alive}")
         for key in self._keys:
             pair = store.get(key)
             if (pair.session if pair is not None else "") != self._holders.get(key, ""):
@@ -312,9 +315,9 @@ class Sessions(Workload):
 
 
 def _is_own(session_id: str) -> bool:
-    """Whether it was made here: other workloads have sessions of their own."""
+    """Return whether this workload created the session."""
     return session_id[14:23] == "4000-8000"
 
 
 def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """The log is the judge."""
+    """Ignore the response, because the committed log is checked instead."""

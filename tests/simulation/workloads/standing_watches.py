@@ -1,5 +1,6 @@
-"""Watches that stand for the whole life of a process, on a key and on a prefix: none sleeps through a
-change, and none is told of one before it was applied (RC-65).
+"""Key and prefix watches that stay registered for the lifetime of a process.
+
+A watch must not miss a change or be notified before the change is applied (RC-65).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _WATCHED: tuple[tuple[bytes, bool], ...] = ((b"k/0", False), (b"k/", True))
 
 
 class StandingWatches(Workload):
-    """No operations of its own: it stands beside those of the others."""
+    """Watches the changes made by other workloads."""
 
     name = "standing watches"
     weights = (1e-9,)
@@ -25,9 +26,9 @@ class StandingWatches(Workload):
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
         self._seen: dict[tuple[str, bytes, bool], list[tuple[bytes, int]]] = {}
-        """What each watch of a machine's present life saw when it was set."""
+        """The state that each watch saw when it was registered."""
         self._looked_at: dict[str, int] = {}
-        """Machine -> index of the last change when its watches were last looked at."""
+        """For each node, the index of the last change when its watches were last checked."""
 
     def turn(self, client: Client) -> None:
         node = client.rng.choice(self.bench.up())
@@ -38,13 +39,15 @@ class StandingWatches(Workload):
             self._watch(node, key, is_prefix=is_prefix)
 
     def _watch(self, node: SimNode, key: bytes, *, is_prefix: bool) -> None:
-        """Read and watch in one go, as a blocking query does; once more after each call."""
+        """Read and register a watch atomically, as a blocking query does. Repeats after each wake-up."""
         replica = node.replica
         assert replica is not None
 
         def changed(index: int) -> None:
             if index > replica.store.applied_index:
-                raise Violation(f"{node.name}: a watch was told of {index} before it was applied")
+                raise Violation(
+                    f"{node.name}: a watch was notified of {index} before it was applied"
+                )
             self._watch(node, key, is_prefix=is_prefix)
 
         self._seen[node.name, key, is_prefix] = _look(replica.store, key, is_prefix=is_prefix)
@@ -60,14 +63,16 @@ class StandingWatches(Workload):
             seen = self._seen[node.name, key, is_prefix]
             now = _look(node.replica.store, key, is_prefix=is_prefix)
             if now != seen:
-                raise Violation(f"{node.name}: a watch of {key!r} slept from {seen} to {now}")
+                raise Violation(
+                    f"{node.name}: a watch of {key!r} missed the change from {seen} to {now}"
+                )
 
 
 def _look(store: Store, key: bytes, *, is_prefix: bool) -> list[tuple[bytes, int]]:
-    """What a watcher would compare: keys and their ModifyIndex."""
+    """Return the watched keys with their ModifyIndex."""
     pairs = list_pairs(store, key) if is_prefix else [store.get(key)]
     return [(pair.key, pair.modify_index) for pair in pairs if pair is not None]
 
 
 def _nothing(_value: Any, _error: Any) -> None:
-    """Nobody looks at the answer."""
+    """Ignore the response."""

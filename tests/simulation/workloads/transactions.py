@@ -1,8 +1,8 @@
-"""Transactions over a handful of accounts: all or nothing, and every read sees one moment (RC-66).
+"""Bank workload: transactions are atomic, and reads see a consistent snapshot (RC-66).
 
-Money moves from one account to another by transactions that check what they saw; the sum never changes.
-Some transactions fail on purpose, after they have already put nonsense into an account. Lists, stale ones
-on any node too, and reading transactions must always see the whole sum.
+Conditional transactions transfer money between accounts, so the total never changes. Some transactions
+deliberately fail after writing an invalid balance. Lists, including stale ones on any node, and read
+transactions must always see the correct total.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ READ_BYTES_MAX = 10_000
 
 
 class Transactions(Workload):
-    """See the module."""
+    """Checks that the total balance is constant."""
 
     name = "transactions"
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
         self._known: list[KVPair] = []
-        """What some client saw last."""
+        """The account state that a client last read."""
         self._values = 0
         self._begun = False
-        """The accounts exist."""
+        """Whether the accounts have been created."""
 
     # -- operations ---------------------------------------------------------------------------
 
@@ -59,7 +59,7 @@ class Transactions(Workload):
             self._fail(client, node)
 
     def _open(self, client: Client, node: SimNode) -> None:
-        """All accounts at once, if there are none."""
+        """Create all accounts in one transaction if they do not exist."""
         ops = [TxnOp(Verb.CHECK_NOT_EXISTS, key) for key in ACCOUNTS]
         ops += [TxnOp(Verb.SET, key, b"%d" % EACH) for key in ACCOUNTS]
         self.bench.write(client, node, Txn(tuple(ops), 0), _ignore, "open accounts")
@@ -92,7 +92,7 @@ class Transactions(Workload):
         self.bench.read(client, node, f"audit {consistency.value}", look, seen, consistency)
 
     def _read(self, client: Client, node: SimNode) -> None:
-        """A transaction that reads everything and writes something beside it."""
+        """Read all accounts in a transaction that also writes an unrelated key."""
         self._values += 1
         ops = (TxnOp(Verb.GET_TREE, b"a/"), TxnOp(Verb.SET, b"b/seen", b"%d" % self._values))
 
@@ -107,7 +107,7 @@ class Transactions(Workload):
         self.bench.write(client, node, Txn(ops, READ_BYTES_MAX), seen, "read in a transaction")
 
     def _fail(self, client: Client, node: SimNode) -> None:
-        """Its first operations would do harm, its last one cannot hold."""
+        """Send a transaction that corrupts a balance and then fails on its last operation."""
         keys = client.rng.sample(ACCOUNTS, 2)
         ops = (
             TxnOp(Verb.SET, keys[0], b"1000000"),
@@ -144,4 +144,4 @@ def _plus(pair: KVPair, amount: int) -> bytes:
 
 
 def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """The sum is the judge."""
+    """Ignore the response, because the total is checked instead."""

@@ -1,9 +1,8 @@
-"""Machines of two versions: the cluster's feature level follows the oldest of them
-(``kvnode.feature_levels``).
+"""Upgrade workload: the feature level follows the oldest member (``kvnode.feature_levels``).
 
-Only in mixed seeds, where machines are upgraded and taken back at any moment. Clients ask for the level to
-be raised, at any node and at any time. It may rise only when no member has run the released version for a
-while, and it must once all run today's.
+It runs only in mixed-version seeds, where nodes are upgraded and downgraded at any time. Clients
+request a higher level at random nodes. The level may rise only if no member has recently run the
+released build, and it must rise once all members run the current build.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from tests.simulation.checkers import Violation
 from tests.simulation.workloads.base import Workload
 
 DELAYED_S = 8.0
-"""A pause, a clogged connection and a slow disk together may hold a leader's decision up for so long."""
+"""The longest that a pause, a clogged connection and a slow disk together can delay a decision."""
 _RAISED = encode(RaiseLevel(LEVEL))
 
 
 class Upgrades(Workload):
-    """See the module."""
+    """Checks when the feature level is raised."""
 
     name = "upgrades"
     weights = (0.0,)
@@ -39,7 +38,7 @@ class Upgrades(Workload):
         election_s = 2 * swarm.election_ticks * swarm.tick_s / (1 - swarm.clock_spread)
         is_calm = set(swarm.faults) <= {"version"}
         self._unnoticed_s = 1.0 + election_s + (0.0 if is_calm else DELAYED_S)
-        """A leader may believe for so long that a machine still runs what it ran."""
+        """How long a leader's knowledge of a node's version may be stale."""
         self._inner = bench.invariants.disk_writing
         bench.invariants.disk_writing = self._writing  # type: ignore[method-assign]
 
@@ -55,10 +54,10 @@ class Upgrades(Workload):
         for node in self.bench.nodes:
             since = self.bench.now - node.version_since
             if node.name in names and not node.build.is_current and since > self._unnoticed_s:
-                raise Violation(f"the level rises, but {node.name} is of the released version")
+                raise Violation(f"the level was raised while {node.name} runs the released version")
 
     def turn(self, client: Client) -> None:
-        """Ask for the new level, or write its entry by hand."""
+        """Request the new feature level, or propose its entry directly."""
         node = client.rng.choice(self.bench.up())
         if not node.build.is_current:
             self.bench.read(client, node, "level of a released version", _nothing, _ignore)
@@ -75,7 +74,9 @@ class Upgrades(Workload):
         self.bench.note("level refused" if isinstance(error, LevelTooLow) else "level asked")
 
     def missing(self) -> str | None:
-        """The level must rise once all members run today's version; who stays dead may come back as old."""
+        """Require the new level once all members are upgraded. A dead member may still be on the old
+        build.
+        """
         started = [node for node in self.bench.nodes if node.life]
         if not all(node.is_up and node.build.is_current for node in started):
             return None
@@ -83,8 +84,8 @@ class Upgrades(Workload):
 
 
 def _nothing(_store: Store) -> None:
-    """Only ask."""
+    """Read nothing."""
 
 
 def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """Whatever it is."""
+    """Ignore the response."""
