@@ -213,19 +213,15 @@ class Agent:
                 replica.is_volume_full = is_full
 
             reserve = reserve_bytes(volume_bytes(config.data_dir))
-
-            def measured(free: int) -> None:
-                replica.node.is_reserve_free = free >= reserve
-
             replica.restorer.volume = Volume(data_dir.free_bytes, reserve)
             space = DiskSpaceMonitor(
-                measured=measured,
                 free_bytes=data_dir.free_bytes,
                 reserve=reserve,
                 refuse=refuse,
                 pause=pause,
                 scheduler=loop,
                 worker=worker,
+                is_restoring=lambda: replica.store.staging() is not None,
                 rows=lambda: replica.store.count(),
                 reclaim=lambda free: _engine_of(replica).reclaim(free),
             )

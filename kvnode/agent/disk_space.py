@@ -75,7 +75,7 @@ class DiskSpaceMonitor:
         worker: Worker,
         rows: Callable[[], int],
         reclaim: Callable[[int], None],
-        measured: Callable[[int], None] = lambda _free: None,
+        is_restoring: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the monitor. Polling begins with ``start``.
 
@@ -89,9 +89,11 @@ class DiskSpaceMonitor:
             worker: Runs ``free_bytes`` and ``reclaim``.
             rows: Returns the number of keys. A lower number than before indicates deletions.
             reclaim: Reclaims the space of deleted rows. It is called with the number of free bytes.
-            measured: Called with the number of free bytes after each check.
+            is_restoring: Returns whether a restore is in progress. A restore uses the reserve briefly and
+                often, so a shortage that overlaps with it ends as soon as the reserve is free again.
         """
-        self._measured = measured
+        self._is_restoring = is_restoring
+        self._overlaps_restore = False
         self._free_bytes = free_bytes
         self._reserve = reserve
         self._refuse = refuse
@@ -123,7 +125,6 @@ class DiskSpaceMonitor:
             # If the volume has failed, the next sync fails too and stops the node.
             self._scheduler.call_later(INTERVAL_S, self.start)
             return
-        self._measured(free)
         close = free < _LOW_SPACE_RESERVES * self._reserve
         self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if close else INTERVAL_S, self.start)
         full = _is_below(free, full_bytes(self._reserve), self.full)
@@ -132,7 +133,8 @@ class DiskSpaceMonitor:
             log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
             log(event, free_bytes=free)
             self._pause(full)
-        refusing = _is_below(free, self._reserve, self.refusing)
+        refusing = _is_below(free, self._reserve, self.refusing and not self._overlaps_restore)
+        self._overlaps_restore = refusing and (self._overlaps_restore or self._is_restoring())
         if refusing and not self.refusing:
             self.refusing = True
             text = f"the volume is nearly full, {self._reserve >> 10} KiB of it must stay free"

@@ -47,7 +47,7 @@ class Staging:
         self._id = str(uuid.uuid4())
         self._pieces = 0
         self._has_begun = False
-        self._space_wait_s = 0.0
+        self._is_paced = False
         self._timeouts = 0
 
     async def stage(self, pieces: Iterator[bytes], *, is_paced: bool = False) -> int:
@@ -60,7 +60,7 @@ class Staging:
             RestoreFailed: Another restore began.
             KvnodeError: A piece could not be committed.
         """
-        self._has_begun = True
+        self._has_begun, self._is_paced = True, is_paced
         window: deque[tuple[RestorePiece, asyncio.Future[Result | KvnodeError]]] = deque()
         index = unchecked_bytes = 0
         check: asyncio.Future[Any] | None = None
@@ -76,8 +76,6 @@ class Staging:
                     await self._await_voters(_PACE_WAITS_S[self._timeouts])
                 check = self._check_voters()
                 unchecked_bytes = 0
-            if is_paced and index:
-                self._space_wait_s = SPACE_WAIT_S
         while window:
             index = await self._confirm(*window.popleft())
         return index
@@ -100,7 +98,7 @@ class Staging:
     ) -> int:
         """Wait until a piece is staged. All earlier pieces are."""
         result = await sent
-        may_wait = isinstance(result, DiskNearlyFull) and self._space_wait_s
+        may_wait = isinstance(result, DiskNearlyFull) and self._is_paced
         if isinstance(result, KvnodeError) and not _is_temporary(result) and not may_wait:
             raise result
         if isinstance(result, KvnodeError) or not result.value:
@@ -130,7 +128,7 @@ class Staging:
     async def _with_space(self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat a step for a while if a node lacks disk space, because compactions use some briefly."""
         time = asyncio.get_running_loop().time
-        deadline = time() + self._space_wait_s
+        deadline = time() + (SPACE_WAIT_S if self._is_paced else 0.0)
         while True:
             try:
                 return await step()

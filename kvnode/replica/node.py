@@ -69,8 +69,6 @@ class Node:
         self.stopped = False
         self.write_refusal = ""
         """Why writes that add data are rejected (RC-70); empty if they are accepted. Set by the agent."""
-        self.is_reserve_free = False
-        """Whether the volume's reserve was free at the last check. ``write_refusal`` ends only later."""
         self.is_volume_full = False
         """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
         self.is_cycle_due = False

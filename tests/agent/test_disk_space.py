@@ -173,3 +173,17 @@ def test_space_is_reclaimed_after_deletes_while_writes_are_rejected(
     loop.now += 2.0
     watch.start()
     assert volume.reclaimed == [50, 50]
+
+
+@pytest.mark.parametrize("is_restoring", [False, True])
+def test_shortage_during_a_restore_ends_as_soon_as_the_reserve_is_free(is_restoring: bool) -> None:
+    loop, volume, restoring = Loop(), Volume(99), [is_restoring]
+    monitor = DiskSpaceMonitor(
+        free_bytes=volume.ask, reserve=100, refuse=lambda _reason: None, pause=volume.paused.append,
+        scheduler=loop, worker=loop,
+        rows=lambda: volume.rows, reclaim=volume.reclaim, is_restoring=lambda: restoring[0],
+    )  # fmt: skip
+    monitor.start()
+    restoring[0], volume.free = False, 101
+    run_next_check(loop)
+    assert monitor.refusing != is_restoring

@@ -174,9 +174,8 @@ def _completing_read(done: Done[ReadView], view: ReadView) -> Steps[None]:
 def _needs_space(node: Node, command: Command) -> bool:
     """Return whether a node that rejects writes for lack of space rejects this command.
 
-    Pieces of a restore are rejected only while the reserve is in use, which compactions cause briefly.
-    Otherwise a restore could not fill the volume as far as ordinary writes did.
+    The first piece of a restore is accepted, so that a small archive can replace the data of a full node.
     """
     if type(command) is RestorePiece and node.store.level() >= 2:
-        return not node.is_reserve_free
+        return command.number > 0
     return adds_data(command)

@@ -598,12 +598,11 @@ def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: 
     assert isinstance(answers.error, DiskNearlyFull) == is_rejected
 
 
-@pytest.mark.parametrize("is_reserve_free", [False, True])
-def test_pieces_are_rejected_only_while_the_reserve_is_in_use(is_reserve_free: bool) -> None:
+def test_nearly_full_node_accepts_only_the_first_piece() -> None:
     cluster, leader, _ = tight()
     for machine in cluster.machines:
         machine.replica.write_refusal = "the volume is nearly full"
-        machine.replica.node.is_reserve_free = is_reserve_free
-    answers = leader.ask(pieces(ROWS)[0])
-    cluster.until(lambda: answers.calls)
-    assert isinstance(answers.error, DiskNearlyFull) != is_reserve_free
+    first, second = (leader.ask(piece) for piece in pieces(ROWS)[:2])
+    cluster.until(lambda: first.calls and second.calls)
+    assert first.error is None
+    assert isinstance(second.error, DiskNearlyFull)
