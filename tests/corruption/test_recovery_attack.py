@@ -113,7 +113,7 @@ class DirectJournal:
         self._run(Reset(base), done)
 
     def compact(self, base: LogBase, done: Callable[..., None]) -> None:
-        raise AssertionError("a recovery compacts nothing")
+        raise AssertionError("recovery must not compact the log")
 
     def pending(self) -> int:
         return 0
@@ -171,7 +171,7 @@ def attack(source: Path, scratch: Path, damage: Callable[[Path], str]) -> tuple[
         says_where(error, scratch)
         return what, "refused"
     except KvnodeError as error:
-        raise AssertionError(f"{what}: not a refusal that heals: {error!r}") from error
+        raise AssertionError(f"{what}: error does not allow healing: {error!r}") from error
     wrong = [key for key, value in EXPECTED.items() if pairs.get(key) != value]
     assert not wrong, f"{what}: {len(wrong)} acknowledged writes are lost or wrong, {wrong[:3]}"
     assert len(pairs) == len(EXPECTED), f"{what}: unexpected keys"

@@ -67,7 +67,7 @@ def copy_still(source: Path, target: Path) -> None:
                 return
         except (OSError, shutil.Error):
             continue
-    raise AssertionError("the engine's files never stood still")
+    raise AssertionError("the engine's files kept changing")
 
 
 def damaged(rng: random.Random, source: Path, target: Path, name: str) -> str:
@@ -239,7 +239,7 @@ def opened_where_keys_are_damaged(
             return engine
         engine.close()
         shutil.rmtree(state)
-    raise AssertionError("no key was damaged")
+    raise AssertionError("no key was corrupted")
 
 
 def test_corruption_found_by_any_reader_is_reported_to_the_node(

@@ -74,7 +74,7 @@ def bounded() -> Iterator[Callable[[str], None]]:
     name = "the first case"
 
     def hang(_number: int, _frame: FrameType | None) -> None:
-        raise Hang(f"{name}: no answer after {CASE_S_MAX} s")
+        raise Hang(f"{name}: timed out after {CASE_S_MAX} s")
 
     def begin(label: str) -> None:
         nonlocal name

@@ -385,7 +385,7 @@ def run_connections(seed: int, cases: int) -> None:
 
         fuzz(lambda rng: runner.run(one(rng)), seed, cases)
         runner.run(close(lean, full))
-        print(f"fuzz: {stored} writes stored, {lean_only} connections all on the lean path")
+        print(f"fuzz: {stored} writes stored, {lean_only} connections all on the fast path")
         assert stored > cases // 4, "too few cases stored anything"
         assert lean_only > cases // 8
 

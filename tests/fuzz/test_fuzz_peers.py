@@ -160,7 +160,7 @@ def read_frame(body: bytes) -> None:
     except RemoteProtocolError:
         return
     except IndexError:
-        raise AssertionError(f"no length is taken on trust: {body!r:.200}") from None
+        raise AssertionError(f"allocated for an unchecked length: {body!r:.200}") from None
 
 
 def body_case(rng: random.Random) -> None:

@@ -42,7 +42,7 @@ class Confined(Node):
 async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, secure: bool) -> None:
     """Regression test: 256 idle connections once left the engine unable to open a file."""
     if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 2000:
-        pytest.skip("too few files for the test itself")
+        pytest.skip("the open file limit is too low for this test")
     ports = free_ports(2)
     flags = ["--bootstrap-expect", "1", "--write-buffer-bytes", "65536", "--log-entries-max", "100"]
     node = Confined("kvnode-0", tmp_path / "n", ports[0], ports[1], flags)

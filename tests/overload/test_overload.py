@@ -87,7 +87,7 @@ class Watch:
         assert self.probes > 10
         assert not self.failed or self.bystander.stalled, self.failed[:10]
         if self.late and not self.bystander.stalled:
-            raise TimeoutError(f"no answer in {HEALTH_S_MAX} s: {self.late[:10]}")
+            raise TimeoutError(f"no response in {HEALTH_S_MAX} s: {self.late[:10]}")
         assert max(self.rss.values()) < RSS_MIB_MAX, self.rss
         led_on = elections(self.made) == elections_before
         assert led_on or self.bystander.stalled, self.made.tails()
