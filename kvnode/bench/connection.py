@@ -95,6 +95,8 @@ class Connection(asyncio.Protocol):
         address = self._address
         target = address.raw_path.rstrip("/") + path
         head = f"{method} {target} HTTP/1.1\r\nHost: {address.authority}\r\n"
+        if self._plan.token:
+            head += f"X-Consul-Token: {self._plan.token}\r\n"
         if body is not None:
             head += f"Content-Length: {len(body)}\r\n"
         return (head + "\r\n").encode()

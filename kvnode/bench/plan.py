@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
@@ -65,6 +65,8 @@ class Plan:
     ssl: ssl.SSLContext | None = None
     server_name: str = ""
     """The name to verify certificates against. Empty means the host in the address."""
+    token: str = field(default="", repr=False)
+    """The ACL token that every request carries."""
     seed: int = 0
 
     def __post_init__(self) -> None:
@@ -77,6 +79,8 @@ class Plan:
             raise BadRequest("no address given")
         if self.ssl is None and any(url.scheme == "https" for url in self.addresses):
             object.__setattr__(self, "ssl", trusting_context())
+        if not self.token.isprintable():
+            raise BadRequest("the ACL token contains a control character")
         if not any(self.mix.values()) or min(self.mix.values()) < 0:
             raise BadRequest("the mix needs a positive weight, and no negative ones")
         if not 1 <= self.connections <= self.keys:

@@ -90,7 +90,7 @@ def bench(
     --http-addr and fail over to the next one, so you can kill nodes during the run. The result includes
     the longest gap between acknowledged writes.
 
-    No ACL token is sent, so the anonymous or default token must be able to write under --prefix.
+    With ACLs, the token must be able to write under --prefix. --auth-method is not supported.
 
     Exits with 1 if no request succeeded or, with --verify, if an acknowledged write was lost or could
     not be read back.
@@ -98,6 +98,8 @@ def bench(
     Examples: kvnode bench · kvnode bench --mix put -c 128 -d 30 --verify ·
     kvnode bench --rate 500 --http-addr localhost:8500,localhost:8501,localhost:8502 --output json
     """
+    if cluster.auth_method and not cluster.token:
+        raise BadRequest("kvnode bench cannot log in with an auth method; pass a token instead")
     plan = Plan(
         addresses=[base_url(part).with_user(None) for part in cluster.addresses],
         ssl=cluster.tls.context(),
@@ -110,6 +112,7 @@ def bench(
         value_bytes=value_bytes,
         prefix=prefix,
         timeout_s=timeout,
+        token=cluster.token,
         seed=seed,
     )
     results, lost, unverified = run(plan, verify=verify, keep=keep, quiet=quiet)

@@ -136,3 +136,10 @@ def test_invalid_file_is_a_usage_error(text: str, tmp_path: Path) -> None:
     assert (
         run("http://127.0.0.1:0", "", "acl", "apply", str(tmp_path / "access.json")).exit_code == 2
     )
+
+
+def test_bench_sends_the_token(url: str) -> None:
+    words = ("bench", "-d", "0.1", "-c", "1", "--keys", "2", "--verify")
+    done = run(url, MANAGEMENT, *words)
+    assert done.exit_code == 0, done.output
+    assert run(url, "", *words).exit_code != 0
