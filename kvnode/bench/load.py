@@ -122,6 +122,8 @@ class Load:
                     response, outcome = await self._send(connection, operation, left[-1])
                     if outcome is Outcome.ANSWERED:
                         responses[left.pop()] = response
+                    elif response.status == 403:  # a retry would be denied too
+                        return
 
         await self._on_each_connection(work)
         return responses
