@@ -1,17 +1,17 @@
 // The web page's frame: the address says what is shown, and every way to something else leads through
 // `route`. Plain browser code, no build, no foreign host. What comes from the store is set as text.
 
-import { startAccess } from "./access.js";
+import { startAccess } from "./token.js";
 import { closeKey, mayLeave, newKey, openKey, openedKey, refreshKey, startEditor } from "./editor.js";
 import { startFolder } from "./folder.js";
 import { followKeys, isFound, listedPrefix, loadKeys, markKey, placeOf, revealKey, startKeys } from "./keys.js";
 import { loadMembers } from "./members.js";
-import { ask, hashOf, startStale } from "./node.js";
-import { loadRegistry, startRegistry } from "./registry.js";
-import { $, toast } from "./say.js";
+import { ask, hashOf, startStale } from "./api.js";
+import { loadRegistry, startRegistry } from "./catalog.js";
+import { $, toast } from "./dom.js";
 import { startSearch } from "./search.js";
 import { loadSessions } from "./sessions.js";
-import { drawTimes } from "./times.js";
+import { drawTimes } from "./timestamps.js";
 import { startUndo } from "./undo.js";
 
 const LOOK_EVERY_MS = 5000;

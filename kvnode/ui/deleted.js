@@ -1,6 +1,6 @@
 // Names of keys that were deleted lately, from the change feed.
 
-import { ask, keyPath } from "./node.js";
+import { ask, keyPath } from "./api.js";
 
 const LOOK_BACK = 10_000; // indexes
 

@@ -1,14 +1,14 @@
 // One key on the right: shown, edited, saved, deleted. Typed text leaves the editor only when its user says
 // so: whatever comes from the node while something is unsaved is offered beside it.
 
-import { secret } from "./access.js";
-import { Follower } from "./follow.js";
+import { secret } from "./token.js";
+import { Follower } from "./watch.js";
 import { placeOf } from "./keys.js";
-import { ask, deleteKey, keyPath, readKey, withStale, writeKey } from "./node.js";
-import { loadPast, readPast } from "./past.js";
-import { $, counted, make, saveFile, toast } from "./say.js";
-import { asBytes } from "./text.js";
-import { timeOf } from "./times.js";
+import { ask, deleteKey, keyPath, readKey, withStale, writeKey } from "./api.js";
+import { loadPast, readPast } from "./history.js";
+import { $, counted, make, saveFile, toast } from "./dom.js";
+import { asBytes } from "./encoding.js";
+import { timeOf } from "./timestamps.js";
 import { forgetUndo, offerUndo } from "./undo.js";
 import { drawValue, isSameValue, NO_TEXT, putValue, replaceValue, startValue, typedValue } from "./value.js";
 

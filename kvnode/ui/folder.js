@@ -1,8 +1,8 @@
 // What is done with all keys below a prefix: each begins by saying how many they are.
 
-import { ask, askJson, canBeWritten, keyPath, readPage } from "./node.js";
-import { $, counted, saveFile, toast } from "./say.js";
-import { asBytes, encodeBase64 } from "./text.js";
+import { ask, askJson, canBeWritten, keyPath, readPage } from "./api.js";
+import { $, counted, saveFile, toast } from "./dom.js";
+import { asBytes, encodeBase64 } from "./encoding.js";
 import { offerUndo } from "./undo.js";
 
 const PAGE_KEYS = 500;

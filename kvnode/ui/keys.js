@@ -1,9 +1,9 @@
 // The list on the left: the names of one level, cut at the next slash, or others that were looked for.
 
-import { isLimited } from "./access.js";
-import { Follower } from "./follow.js";
-import { ask, hashOf, keyPath } from "./node.js";
-import { $, make, redraw, toast } from "./say.js";
+import { isLimited } from "./token.js";
+import { Follower } from "./watch.js";
+import { ask, hashOf, keyPath } from "./api.js";
+import { $, make, redraw, toast } from "./dom.js";
 
 const PAGE_KEYS = 500; // drawn at once
 const NAMES_MAX = 20_000; // read of one level

@@ -1,7 +1,7 @@
 // The cards on top: who is in the cluster, and whether all is well.
 
-import { ask, leaderSeen } from "./node.js";
-import { $, make, redraw } from "./say.js";
+import { ask, leaderSeen } from "./api.js";
+import { $, make, redraw } from "./dom.js";
 
 const ROLES = { pre_candidate: "candidate" };
 

@@ -2,8 +2,8 @@
 
 import { readDeleted } from "./deleted.js";
 import { linkOf, listedNames, listedPrefix, listFound } from "./keys.js";
-import { hashOf, readPage } from "./node.js";
-import { $, toast } from "./say.js";
+import { hashOf, readPage } from "./api.js";
+import { $, toast } from "./dom.js";
 
 const PAGE_NAMES = 10_000; // in one request
 const FOUND_MAX = 5000; // a search ends there

@@ -1,10 +1,10 @@
 // Who holds which lock, and how to end that.
 
-import { isLimited } from "./access.js";
-import { ask, askJson, keyPath } from "./node.js";
+import { isLimited } from "./token.js";
+import { ask, askJson, keyPath } from "./api.js";
 import { placeOf } from "./keys.js";
-import { $, button, make, redraw, toast } from "./say.js";
-import { timeOf } from "./times.js";
+import { $, button, make, redraw, toast } from "./dom.js";
+import { timeOf } from "./timestamps.js";
 
 const SHOWN_MAX = 500;
 const LOCKS_MAX = 1000; // in the node's answer

@@ -1,8 +1,8 @@
 // Deletions that can be taken back. The newest is offered, and stays until it is used or dismissed, or until
 // its key exists again; then the one before it is offered.
 
-import { writeKey } from "./node.js";
-import { $, counted, toast } from "./say.js";
+import { writeKey } from "./api.js";
+import { $, counted, toast } from "./dom.js";
 
 const OFFERS_MAX = 10; // each may hold as much as `folder.js` allows
 const WRITES_AT_A_TIME = 4;

@@ -1,8 +1,8 @@
 // What is edited: a text or bytes, and the flags. It is shown, copied, laid out anew, and read from a file.
 
-import { drawCode, languageOf } from "./code.js";
-import { $, toast } from "./say.js";
-import { asContent, formatJson, sameBytes } from "./text.js";
+import { drawCode, languageOf } from "./code-editor.js";
+import { $, toast } from "./dom.js";
+import { asContent, formatJson, sameBytes } from "./encoding.js";
 
 export const NO_TEXT = { text: "", lineEnd: "\n", bytes: null };
 

@@ -6,7 +6,7 @@ import {
   highlightSpecialChars, HighlightStyle, history, historyKeymap, insertNewline, isolateHistory, jsonLanguage, keymap,
   lineNumbers, search, searchKeymap, StateEffect, StateField, syntaxHighlighting, tags, Transaction, yamlLanguage,
 } from "./codemirror.min.js";
-import { $ } from "./say.js";
+import { $ } from "./dom.js";
 
 const CHECK_MS = 250;
 const PARSE_MS = 200; // to find the place of a mistake

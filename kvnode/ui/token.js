@@ -1,6 +1,6 @@
 // The access token of this tab. It is kept for the tab alone, and goes with it.
 
-import { $, make } from "./say.js";
+import { $, make } from "./dom.js";
 
 const NAME = "kvnode-token";
 

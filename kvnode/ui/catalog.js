@@ -1,8 +1,8 @@
 // Services, nodes and their checks: a list of names with their health, and the instances of one of them.
 
-import { askJson } from "./node.js";
-import { $, make, redraw } from "./say.js";
-import { timeOf } from "./times.js";
+import { askJson } from "./api.js";
+import { $, make, redraw } from "./dom.js";
+import { timeOf } from "./timestamps.js";
 
 const WORST = ["critical", "warning", "passing"];
 const WORDS = { passing: "healthy", warning: "warning", critical: "critical" };

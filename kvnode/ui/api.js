@@ -1,9 +1,9 @@
 // Talking to the node that served the page. Addresses are relative, so that the page also works below a
 // path of a proxy.
 
-import { offerToken, secret } from "./access.js";
-import { asContent, asBytes, decodeBase64 } from "./text.js";
-import { $ } from "./say.js";
+import { offerToken, secret } from "./token.js";
+import { asContent, asBytes, decodeBase64 } from "./encoding.js";
+import { $ } from "./dom.js";
 
 const SLOW_MS = 400; // a request that takes longer is seen to be waiting
 

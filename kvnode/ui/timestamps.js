@@ -1,7 +1,7 @@
 // About when something was changed. The log has indexes and no times, but the node remembers some.
 
-import { ask } from "./node.js";
-import { make } from "./say.js";
+import { ask } from "./api.js";
+import { make } from "./dom.js";
 
 const SOON_MS = 50; // what is drawn together is asked for together
 const INDEXES_MAX = 500; // in one request

@@ -1,9 +1,9 @@
 // What a key was: its newest revisions, each of which can be put into the editor.
 
-import { ask, exactFlags, keyPath } from "./node.js";
-import { $, button, counted, make } from "./say.js";
-import { asContent, decodeBase64 } from "./text.js";
-import { timeOf } from "./times.js";
+import { ask, exactFlags, keyPath } from "./api.js";
+import { $, button, counted, make } from "./dom.js";
+import { asContent, decodeBase64 } from "./encoding.js";
+import { timeOf } from "./timestamps.js";
 
 // Returns the revisions, the newest first, with `content` null where the key was deleted.
 export async function readPast(key, limit) {
