@@ -1,54 +1,49 @@
-"""The web page: static files, no code.
+"""Static files of the web UI, which shows keys, locks, services and cluster members.
 
-What it is
-----------
-One page for people: keys, locks, services, and the cluster's members. The files are served by
-``kvnode.http.routes.ui`` from this package, below ``/ui/``. There is no framework, and what is here is
-what the browser runs.
+``kvnode.http.routes.ui`` serves these files under ``/ui/``. They are plain ES modules, with no framework and
+no build step. The UI shows only the cluster that serves it, and it cannot set a TTL.
 
-====================  ==============================================================
-``app.js``            the frame: the address says what is shown; short cuts
-``members.js``        the cluster's members and their state
-``keys.js``           the list of names
-``search.js``         the filter, and the search below the listed folder
-``folder.js``         export, copy, move and delete all keys of a folder
-``editor.js``         the open key, and all that keeps typed text from being lost
-``value.js``          what is edited: a text or bytes, and flags
-``code.js``           the editor of its text, and whether that is valid JSON or YAML
-``past.js``           what the key was
-``deleted.js``        names of keys that were deleted lately
-``undo.js``           takes deletions back
-``times.js``          about when something was changed
-``sessions.js``       sessions and their locks
-``registry.js``       services, nodes and their checks
-``access.js``         the token, and what it may do
-``follow.js``         waits for changes of what is shown
-``node.js``           requests to the node
-``text.js``           values as text or bytes, JSON laid out
-``say.js``            elements and messages
-``codemirror.min.js`` the parts of CodeMirror that ``code.js`` uses, in one file
-``js-yaml.min.js``    reads YAML, when there is some
-====================  ==============================================================
+Modules
+-------
+=====================  =============================================================
+``app.js``             entry point: routing, keyboard shortcuts and polling
+``members.js``         cluster members and health
+``keys.js``            the key list
+``search.js``          filtering, and searching in subfolders
+``folder.js``          exporting, copying, moving and deleting a folder
+``editor.js``          the open key: loading, saving and conflict handling
+``value.js``           the value and flags being edited
+``code-editor.js``     the text editor, with JSON and YAML validation
+``history.js``         earlier revisions of a key
+``deleted.js``         recently deleted keys
+``undo.js``            undoing deletes
+``timestamps.js``      approximate modification times
+``sessions.js``        sessions and locks
+``catalog.js``         services, nodes and health checks
+``token.js``           the ACL token and its policies
+``watch.js``           the blocking query loop
+``api.js``             HTTP requests to the node
+``encoding.js``        conversion between bytes and text; JSON formatting
+``dom.js``             DOM helpers and toast notifications
+``codemirror.min.js``  the parts of CodeMirror that ``code-editor.js`` uses
+``js-yaml.min.js``     the YAML parser, loaded on demand
+=====================  =============================================================
 
-``make editor`` writes the last two, with their licences, from the npm packages that ``packages/editor``
-names; ``npm update`` there takes newer ones.
-The picture in the README: ``python -m tests.ui.picture docs/page.png``.
+``make editor`` generates the last two files and their licences from the npm packages listed in
+``packages/editor``. Run ``npm update`` there to upgrade them.
+``python -m tests.ui.picture docs/page.png`` regenerates the screenshot in the README.
 
 Invariants
 ----------
-- It loads nothing from any other host, and runs under a content policy without ``unsafe-*``: no inline
-  script, no inline style.
-- What comes from the store is set as text, never as markup.
-- Saving and deleting use ``cas`` with the index that was shown, so that nobody's change is overwritten
-  unseen. What the page does not edit is written back: flags, time to live, the lock with its LockIndex.
-- Typed text leaves the editor by a save or after a question. Every way to another key is a change of the
-  address, and ``route`` asks; what comes from the node is offered beside the text.
-- Addresses are relative: the page also works below a path of a proxy.
-- A value is edited as text only if its exact bytes can be made again from what the editor holds; every
-  other value is shown in hexadecimal, and replaced by a file or a new text.
-- Flags are read from the text of the answer: a JavaScript number would lose digits above 2^53.
-
-What it does not do
--------------------
-It shows one cluster: the one that serves it. It does not set a time to live.
+- The UI loads nothing from other hosts. Its Content Security Policy has no ``unsafe-*`` source, so inline
+  scripts and styles are not allowed.
+- Stored data is inserted as text, never as markup.
+- Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a
+  concurrent change. Saving preserves the flags, the TTL, and a held lock with its LockIndex.
+- Unsaved edits are discarded only after a confirmation. All navigation changes the URL fragment, and ``route``
+  prompts first. A concurrent change is displayed next to the edits.
+- URLs are relative, so the UI works behind a reverse proxy with a path prefix.
+- A value is edited as text only if its exact bytes can be reconstructed from the editor's content. Any other
+  value is shown in hexadecimal, and can only be replaced with a file or new text.
+- Flags are extracted from the response text, because a JavaScript number loses precision above 2^53.
 """

@@ -1,29 +1,29 @@
-// Talking to the node that served the page. Addresses are relative, so that the page also works below a
-// path of a proxy.
+// HTTP requests to the node that served the UI. URLs are relative, so the UI also works behind a reverse proxy
+// with a path prefix.
 
 import { offerToken, secret } from "./token.js";
 import { asContent, asBytes, decodeBase64 } from "./encoding.js";
 import { $ } from "./dom.js";
 
-const SLOW_MS = 400; // a request that takes longer is seen to be waiting
+const SLOW_MS = 400; // delay before the waiting indicator appears
 
 const encode = (key) => key.split("/").map(encodeURIComponent).join("/");
 
 export const hashOf = (key) => "#/" + encode(key);
 
-// The browser itself would turn any other path into that of another key.
+// Whether a key can be used in a URL path. Empty, "." and ".." segments would be normalized to a different key.
 function isPath(key) {
   const parts = key.split("/");
   return !(parts.includes(".") || parts.includes("..") || parts.slice(0, -1).includes(""));
 }
 
-// Whether a key that is listed can be written again under its name. Programs can make others, by transactions:
-// the node takes no path with signs that cannot be printed, and lists bytes that are no text as U+FFFD.
+// Whether a listed key can be written back under the same name. Transactions can create keys that cannot: the
+// node rejects paths with unprintable characters, and lists invalid UTF-8 as U+FFFD.
 export const canBeWritten = (key) => isPath(key) && !/(?! )[\p{C}\p{Z}\ufffd]/u.test(key);
 
 export function keyPath(key) {
   if (!isPath(key)) {
-    throw new Error("A key is reached by a path, and a path has no empty part and none that is . or ..");
+    throw new Error('Invalid key: a path segment cannot be empty, "." or "..".');
   }
   return "../v1/kv/" + encode(key);
 }
@@ -31,9 +31,9 @@ export function keyPath(key) {
 // --- requests -------------------------------------------------------------------------------------
 
 let waiting = 0;
-let stale = false; // whether reads are answered by this node alone, as far as it knows
+let stale = false; // whether reads use ?stale, which the node serves from its local data
 
-// What people wait for is seen to be waiting.
+// Awaits a response, and shows the waiting indicator if it is slow.
 async function shownWaiting(answer) {
   let seen = false;
   const timer = setTimeout(() => {
@@ -53,12 +53,12 @@ async function shownWaiting(answer) {
 function drawStale(offered) {
   $("stale").hidden = !stale && !offered;
   $("stale-text").textContent = stale
-    ? "You see what this node knows. It may be out of date."
-    : "The cluster has no leader, so nobody can confirm what is stored.";
-  $("stale-switch").textContent = stale ? "Read confirmed data again" : "Show what this node knows";
+    ? "Showing this node's local data, which may be stale."
+    : "The cluster has no leader, so consistent reads are unavailable.";
+  $("stale-switch").textContent = stale ? "Use consistent reads" : "Show this node's local data";
 }
 
-// A leader is there: what the page could not read without one is shown by itself.
+// Once the cluster has a leader again, the data that failed to load is reloaded automatically.
 let leaderIsBack;
 export function leaderSeen() {
   if (stale || $("stale").hidden) return;
@@ -66,7 +66,7 @@ export function leaderSeen() {
   leaderIsBack();
 }
 
-// `changed` shows everything anew, `back` what could not be read.
+// `changed` is called when the user switches the read mode, and `back` when the cluster has a leader again.
 export function startStale(changed, back) {
   leaderIsBack = back;
   $("stale-switch").addEventListener("click", () => {
@@ -79,7 +79,8 @@ export function startStale(changed, back) {
 export const withStale = (path) => (stale && path.startsWith("../v1/") && !/[?&]stale\b/.test(path)
   ? path + (path.includes("?") ? "&" : "?") + "stale" : path);
 
-// With `signal` nobody waits for the answer: it follows changes. An error has the `status`, if there was an answer.
+// Sends a request and returns the response. A `signal` marks a background request, which shows no waiting
+// indicator. Throws for any error status except 404; the error has a `status` if the node responded.
 export async function ask(method, path, { body, signal } = {}) {
   let answer;
   try {
@@ -90,16 +91,16 @@ export async function ask(method, path, { body, signal } = {}) {
     answer = await (signal ? sent : shownWaiting(sent));
   } catch (error) {
     if (signal?.aborted) throw error;
-    const unknown = method === "GET" ? "" : " It is not known whether the change was made.";
-    throw new Error("This node cannot be reached." + unknown);
+    const unknown = method === "GET" ? "" : " The change may or may not have been applied.";
+    throw new Error("The node is unreachable." + unknown);
   }
   const node = answer.headers.get("X-Kvnode-Node");
-  if (node) $("node").textContent = `answered by ${node}`;
+  if (node) $("node").textContent = `served by ${node}`;
   if (answer.status === 403 || answer.headers.get("X-Consul-Default-ACL-Policy") === "deny") offerToken();
   if (!answer.ok && answer.status !== 404) {
     const reason = (await answer.text()).trim() || answer.headers.get("X-Kvnode-Reason");
     if (method === "GET" && reason === "No cluster leader") drawStale(true);
-    throw Object.assign(new Error(reason || `The node answered ${answer.status}.`), { status: answer.status });
+    throw Object.assign(new Error(reason || `The node returned HTTP ${answer.status}.`), { status: answer.status });
   }
   if (method === "GET" && !stale && answer.headers.get("X-Consul-KnownLeader") === "true") drawStale(false);
   return answer;
@@ -108,12 +109,12 @@ export async function ask(method, path, { body, signal } = {}) {
 export async function askJson(path) {
   const answer = await ask("GET", path);
   if (answer.ok) return answer.json();
-  throw new Error("The node that answered cannot say this. Is it an older version?");
+  throw new Error("The node does not support this request. It may be running an older version.");
 }
 
 // --- keys -------------------------------------------------------------------------------------------
 
-// Flags use 64 bits and would lose digits as a JavaScript number: they are read from the text.
+// Extracts flags from the JSON text as strings, because a JavaScript number cannot hold 64 bits.
 export const exactFlags = (json) => [...json.matchAll(/"Flags":(\d+)/g)].map((match) => match[1]);
 
 function asEntry(found, flags) {
@@ -131,8 +132,8 @@ function asEntry(found, flags) {
   };
 }
 
-// Reads a key: `entry` is null when there is none. With `after`, an index, the answer waits for a change
-// behind it, for less than a minute, which is as long as most proxies wait.
+// Reads a key; `entry` is null if it does not exist. With the index `after`, this is a blocking query. It waits
+// for less than a minute, the timeout of most proxies.
 export async function readKey(key, { after, signal } = {}) {
   const query = after ? `?ttl&wait=50s&index=${after}` : "?ttl";
   const answer = await ask("GET", keyPath(key) + query, { signal });
@@ -142,8 +143,8 @@ export async function readKey(key, { after, signal } = {}) {
   return { index, entry: asEntry(JSON.parse(json)[0], exactFlags(json)[0]) };
 }
 
-// Reads one page of what is below a prefix: entries, or with `names` only their names. `next` is null on the
-// last page, else what to pass as `after` for the next one.
+// Reads one page of the entries under a prefix, or only their keys if `names` is set. `next` is the `after`
+// value for the following page, or null on the last page.
 export async function readPage(prefix, { after = "", limit, names = false }) {
   const query = `?${names ? "keys" : "recurse&ttl"}&limit=${limit}${after && `&after=${after}`}`;
   const answer = await ask("GET", keyPath(prefix) + query);
@@ -156,9 +157,8 @@ export async function readPage(prefix, { after = "", limit, names = false }) {
   return { found: found.map((entry, at) => asEntry(entry, flags[at])), next };
 }
 
-// Writes a key if it is still as `entry` says (index 0: there is none). What the page does not edit stays:
-// its time to live, which begins anew, and the session that holds it with its LockIndex.
-// Returns the index that the key has then; 0: it was not written.
+// Writes a key with compare-and-set against `entry.index` (0: the key must not exist). Preserves the TTL, which
+// restarts, and the lock with its LockIndex. Returns the key's new index, or 0 on a conflict.
 export async function writeKey(key, entry, content) {
   const query = new URLSearchParams({ flags: content.flags });
   if (entry.session) {

@@ -1,5 +1,5 @@
-// The web page's frame: the address says what is shown, and every way to something else leads through
-// `route`. Plain browser code, no build, no foreign host. What comes from the store is set as text.
+// Entry point of the web UI: routing, keyboard shortcuts and polling. The URL fragment selects the view, and
+// all navigation goes through `route`.
 
 import { startAccess } from "./token.js";
 import { closeKey, mayLeave, newKey, openKey, openedKey, refreshKey, startEditor } from "./editor.js";
@@ -15,22 +15,22 @@ import { drawTimes } from "./timestamps.js";
 import { startUndo } from "./undo.js";
 
 const LOOK_EVERY_MS = 5000;
-const REFUSED_REST = 12; // looks left out after a refusal: a node notes each in its log
+const REFUSED_REST = 12; // polls to skip after a 403, because the node logs every denied request
 
-let place = null; // the part of the address that is shown
-let level = ""; // the prefix whose names are listed
-let rests = new WeakMap(); // how many looks are left out, by what reads
-let load = null; // reads what is shown instead of keys; null: the keys are shown
+let place = null; // the URL fragment of the current view
+let level = ""; // the prefix of the listed folder
+let rests = new WeakMap(); // the number of polls still to skip, per load function
+let load = null; // loads the locks or services view; null in the keys view
 
 function decoded(text) {
   try {
     return decodeURIComponent(text);
-  } catch { // typed by hand
+  } catch { // a malformed, hand-typed URL
     return text;
   }
 }
 
-// `#/a/` is the level a/, `#/a/b` the key a/b, `#/a/?key` the key a/, and `#/a/?new` a new key there.
+// `#/a/` is the folder a/, `#/a/b` the key a/b, `#/a/?key` the key a/, and `#/a/?new` a new key in a/.
 function parseKey(hash) {
   const [, encoded, kind] = /^#?\/?(.*?)(\?key|\?new)?$/.exec(hash);
   const path = decoded(encoded);
@@ -47,7 +47,7 @@ function showView(name) {
 
 async function showKeys(hash) {
   const { path, making, isKey } = parseKey(hash);
-  if (!isFound(path)) level = path.slice(0, path.lastIndexOf("/") + 1); // else what the search has found stays
+  if (!isFound(path)) level = path.slice(0, path.lastIndexOf("/") + 1); // opening a search result keeps the results listed
   const listed = loadKeys(level);
   if (making) newKey(level);
   else if (isKey) await openKey(path);
@@ -78,7 +78,7 @@ async function route() {
   await load();
 }
 
-// After a save or a deletion: the address follows, and nothing is opened anew.
+// Updates the URL and the key list after a save or a delete, without reloading the editor.
 function placed(key) {
   history.replaceState(null, "", key === null ? hashOf(level) : placeOf(key));
   place = location.hash;
@@ -96,7 +96,7 @@ function showFolder(prefix) {
   refresh();
 }
 
-// The arrows go through a list, from its filter on.
+// Moves the focus through a list with the arrow keys, starting from the filter field.
 function moveInList(event, step) {
   const links = [...(event.target.id === "filter" ? $("keys") : event.target.closest(".keys"))?.querySelectorAll("a") ?? []];
   const next = links[links.indexOf(event.target) + step];
@@ -135,7 +135,8 @@ function showAnew() {
   }
 }
 
-// Nobody has asked for it, so nobody is asked about unsaved text.
+// Reloads the view when a leader is back. The user did not request this, so it must not prompt about unsaved
+// changes.
 function showMissing() {
   if (openedKey() !== null) loadKeys();
   else {
@@ -161,7 +162,7 @@ startEditor(placed);
 loadMembers();
 route();
 
-let looking = false; // a slow node is not asked again before it has answered
+let looking = false; // prevents overlapping polls when the node is slow
 setInterval(async () => {
   if (document.hidden || looking) return;
   looking = true;

@@ -1,4 +1,4 @@
-// Services, nodes and their checks: a list of names with their health, and the instances of one of them.
+// The services view: services and nodes with their health, and the instances and checks of the selected one.
 
 import { askJson } from "./api.js";
 import { $, make, redraw } from "./dom.js";
@@ -56,7 +56,7 @@ async function servicesOn(node) {
     checks.filter(({ ServiceID }) => ServiceID === service.ID)))];
 }
 
-// A service is no better than the nodes it runs on: returns its checks and theirs, by its name.
+// Returns the checks by service name, including the failing checks of the nodes that each service runs on.
 async function checksOfServices(checks) {
   const found = Map.groupBy(checks.filter(({ ServiceName }) => ServiceName), ({ ServiceName }) => ServiceName);
   const failing = Map.groupBy(checks.filter(({ ServiceName, Status }) => !ServiceName && Status !== "passing"), ({ Node }) => Node);
@@ -67,8 +67,8 @@ async function checksOfServices(checks) {
   return found;
 }
 
-let wanted = ""; // whose instances: an answer about others that comes later is dropped
-let listed = { services: new Map(), nodes: new Map() }; // the checks of each, by its name
+let wanted = ""; // the URL fragment of the selection; late responses for an earlier one are ignored
+let listed = { services: new Map(), nodes: new Map() }; // checks by service or node name
 
 function drawNames() {
   const text = $("names-filter").value.toLowerCase();
@@ -80,7 +80,8 @@ function drawNames() {
   }
 }
 
-// `kind` is services or nodes; `name` is the one whose instances are shown, or empty.
+// `kind` is "services" or "nodes". `name` is the selected service or node, or empty. Returns the error, or
+// null.
 export async function loadRegistry(kind, name) {
   const mine = wanted = namePath(kind, name);
   try {
@@ -100,7 +101,7 @@ export async function loadRegistry(kind, name) {
     redraw($("instances"), ...details);
     $("instances-title").textContent = name || "Instances";
     $("instances-note").textContent = details.length ? "" : name ? `${name} is not registered.`
-      : "Choose a service or a node to see its instances and their checks.";
+      : "Select a service or a node to see its instances and their checks.";
   } catch (error) {
     if (wanted === mine) $("instances-note").textContent = error.message;
     return error;

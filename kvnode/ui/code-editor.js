@@ -1,5 +1,5 @@
-// The element `<code-editor>` holds a value's text: CodeMirror, used like a text area. It is below a shadow root,
-// because its style sheets are then built by script, which the content policy allows.
+// The `<code-editor>` element wraps CodeMirror in an interface like that of a text area. It uses a shadow root
+// because CodeMirror then constructs its style sheets by script, which the Content Security Policy allows.
 
 import {
   bracketMatching, Compartment, Decoration, defaultKeymap, EditorState, EditorView, ensureSyntaxTree,
@@ -9,16 +9,16 @@ import {
 import { $ } from "./dom.js";
 
 const CHECK_MS = 250;
-const PARSE_MS = 200; // to find the place of a mistake
+const PARSE_MS = 200; // time limit for locating a syntax error
 
-// By the key's name, else by how the text begins.
+// Guesses the language from the key's extension, or else from the first character of the text.
 export function languageOf(key, text) {
   const [, ending] = /\.(json|ya?ml)$/i.exec(key) ?? [];
   if (ending) return ending.toLowerCase() === "json" ? "json" : "yaml";
   return /^\s*[[{]/.test(text) ? "json" : "";
 }
 
-// --- looks: the page's own colours, so that they follow light and dark -------------------------------
+// --- theme: uses the UI's CSS variables, so it follows light and dark mode ----------------------------
 
 const COLOURS = HighlightStyle.define([
   { tag: [tags.propertyName, tags.definition(tags.propertyName)], color: "var(--accent)" },
@@ -28,8 +28,8 @@ const COLOURS = HighlightStyle.define([
 ]);
 
 const LOOKS = EditorView.theme({
-  "&": { position: "absolute !important", inset: 0, color: "var(--text)" }, // else the page grows with the text
-  "&.cm-focused": { outline: "none" }, // the element around it has one
+  "&": { position: "absolute !important", inset: 0, color: "var(--text)" }, // otherwise the page grows with the text
+  "&.cm-focused": { outline: "none" }, // the host element has the outline
   ".cm-scroller": { font: "13px/1.5 var(--mono)", overflow: "auto" },
   ".cm-content": { padding: "7px 0", caretColor: "var(--text)" },
   ".cm-line": { padding: "0 10px 0 6px" },
@@ -49,7 +49,7 @@ const LOOKS = EditorView.theme({
   ".cm-panel button[name=close]": { color: "var(--text)" },
 });
 
-// --- the place of a mistake ---------------------------------------------------------------------------
+// --- syntax error marker ------------------------------------------------------------------------------
 
 const showMistake = StateEffect.define();
 
@@ -64,7 +64,7 @@ const mistake = StateField.define({
 
 // --- the element -----------------------------------------------------------------------------------------
 
-// In a plain text Enter makes a new line and nothing else.
+// In plain text, Enter inserts a newline without indenting.
 const MODES = {
   json: [jsonLanguage],
   yaml: [yamlLanguage],
@@ -81,7 +81,7 @@ class CodeEditor extends HTMLElement {
 
   connectedCallback() {
     const root = this.attachShadow({ mode: "open", delegatesFocus: true });
-    root.addEventListener("input", (event) => event.stopPropagation()); // it comes before the text has changed
+    root.addEventListener("input", (event) => event.stopPropagation()); // the native event fires before the text changes
     this.#view = new EditorView({ parent: root, root, state: this.#stateOf("") });
   }
 
@@ -95,11 +95,11 @@ class CodeEditor extends HTMLElement {
       extensions: [
         this.#mode.of(MODES[this.#language]),
         this.#access.of(this.#accessMode()),
-        // The text is exactly what is given or typed, with any "\r" in it; only what is pasted has line ends of its own.
+        // Preserve any "\r" in the value. Only pasted text has its line endings normalized.
         EditorState.lineSeparator.of("\n"),
         EditorView.clipboardInputFilter.of((text) => text.replace(/\r\n?/g, "\n")),
         history(), highlightSpecialChars(), bracketMatching(), search({ top: true }), mistake,
-        // Tab goes on to the next field, as everywhere on the page.
+        // Tab is deliberately unbound, so it moves the focus to the next field.
         keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap]),
         syntaxHighlighting(COLOURS), LOOKS,
         EditorView.contentAttributes.of({ "aria-label": "Value" }),
@@ -117,14 +117,14 @@ class CodeEditor extends HTMLElement {
     return this.#text.is;
   }
 
-  // Can be undone, by itself.
+  // Replaces the text as a separate undo step.
   set value(text) {
-    if (text === this.value) return; // else the cursor would move
+    if (text === this.value) return; // keeps the cursor in place
     const changes = { from: 0, to: this.#view.state.doc.length, insert: text };
     this.#view.dispatch({ changes, annotations: isolateHistory.of("full") });
   }
 
-  // Begins with another text, to which no undo leads back.
+  // Replaces the text and clears the undo history.
   begin(text) {
     this.#view.setState(this.#stateOf(text));
   }
@@ -154,7 +154,7 @@ class CodeEditor extends HTMLElement {
     this.#view.dispatch({ selection: { anchor: 0, head: this.#view.state.doc.length } });
   }
 
-  // Returns where the grammar finds the first mistake, or null.
+  // Returns the offset of the first syntax error, or null.
   findMistake() {
     let found = null;
     ensureSyntaxTree(this.#view.state, this.#view.state.doc.length, PARSE_MS)?.iterate({
@@ -166,7 +166,7 @@ class CodeEditor extends HTMLElement {
     return found;
   }
 
-  // Marks the place of a mistake up to the end of its line, and returns its line from 1 on.
+  // Underlines a syntax error from offset `at` to the end of its line, and returns the 1-based line number.
   markMistake(at) {
     const { doc } = this.#view.state;
     const line = doc.lineAt(Math.min(at, doc.length));
@@ -179,9 +179,9 @@ class CodeEditor extends HTMLElement {
 
 customElements.define("code-editor", CodeEditor);
 
-// --- whether the text is good JSON or YAML --------------------------------------------------------------
+// --- JSON and YAML validation ---------------------------------------------------------------------------
 
-// Reads YAML with any tags: those of other programs are no mistake.
+// Parses YAML, accepting application-specific tags such as `!Ref`.
 async function readYaml(text) {
   await import("./js-yaml.min.js");
   const { DEFAULT_SCHEMA, Type, loadAll } = globalThis.jsyaml;
@@ -189,7 +189,7 @@ async function readYaml(text) {
   loadAll(text, null, { schema: DEFAULT_SCHEMA.extend(types) });
 }
 
-// Returns null, or the `reason` with the place where it was found, if that is known.
+// Returns null for valid text. Otherwise returns the error's `reason` and its offset `at` (null if unknown).
 async function problemIn(text, language) {
   try {
     if (language === "json") JSON.parse(text);
@@ -198,7 +198,7 @@ async function problemIn(text, language) {
   } catch (error) {
     if (error.mark) return { reason: error.reason, at: error.mark.position };
     const at = language === "json" ? $("value").findMistake() : null;
-    // Browsers add the text around it, or its place, each in its own way.
+    // Strip the excerpt or position that each browser appends in its own format.
     return { reason: at === null ? error.message : error.message.split(/, (?="|\.\.\.)| at (?=position|line)/)[0], at };
   }
 }
@@ -206,13 +206,13 @@ async function problemIn(text, language) {
 let timer;
 async function check(text, language) {
   const problem = await problemIn(text, language);
-  if (text !== $("value").value) return; // typed on meanwhile
+  if (text !== $("value").value) return; // the text has changed since
   const place = problem && problem.at !== null ? `line ${$("value").markMistake(problem.at)}: ` : "";
   $("check").className = problem ? "check bad" : "check good";
-  $("check").textContent = problem ? `Not valid ${language.toUpperCase()}: ${place}${problem.reason}` : `Valid ${language.toUpperCase()}`;
+  $("check").textContent = problem ? `Invalid ${language.toUpperCase()}: ${place}${problem.reason}` : `Valid ${language.toUpperCase()}`;
 }
 
-// Colours and checks what the editor holds; `language` "" is plain text.
+// Highlights and validates the editor's text. An empty `language` means plain text.
 export function drawCode(language) {
   const text = $("value").value;
   $("value").language = language;

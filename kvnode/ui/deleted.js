@@ -1,10 +1,10 @@
-// Names of keys that were deleted lately, from the change feed.
+// Finds recently deleted keys in the change feed.
 
 import { ask, keyPath } from "./api.js";
 
-const LOOK_BACK = 10_000; // indexes
+const LOOK_BACK = 10_000; // in Raft indexes
 
-// The change feed's events up to now, from an index on if the query names one.
+// Yields change feed events up to and including "ready". `query` may specify the index to start from.
 async function* eventsUpToNow(prefix, query = "") {
   const end = new AbortController();
   const path = keyPath(prefix).replace("/v1/kv/", "/v1/watch/");
@@ -21,13 +21,13 @@ async function* eventsUpToNow(prefix, query = "") {
         if (kind === "ready") return;
       }
     }
-    throw new Error("The node ended its list of changes too early. Try again.");
+    throw new Error("The node closed the change feed early. Try again.");
   } finally {
     end.abort();
   }
 }
 
-// Returns the names below a prefix that were deleted lately and do not exist again, the newest first.
+// Returns the keys under a prefix that were recently deleted and not recreated, newest first.
 export async function readDeleted(prefix) {
   const { headers } = await ask("GET", `${keyPath(prefix)}?keys&limit=1`);
   let since = Number(headers.get("X-Consul-Index")) - LOOK_BACK;

@@ -1,4 +1,4 @@
-// Small helpers for the page's elements, and short messages.
+// DOM helpers and toast notifications.
 
 export const $ = (id) => document.getElementById(id);
 
@@ -8,7 +8,7 @@ export const make = (tag, properties = {}, ...children) => {
   return element;
 };
 
-// `label` tells people who do not see what is around it which of several buttons it is.
+// `label` is the accessible name, which lets screen reader users distinguish buttons with the same text.
 export const button = (text, act, className = "", label = text) => {
   const element = make("button", { type: "button", textContent: text, className, ariaLabel: label });
   element.addEventListener("click", act);
@@ -17,7 +17,7 @@ export const button = (text, act, className = "", label = text) => {
 
 const placeIn = (element) => element.href ?? element.getAttribute("aria-label");
 
-// Replaces what an element holds, if that looks different. Whoever uses the keyboard stays where they were.
+// Replaces an element's children if their markup has changed, and preserves the keyboard focus.
 export function redraw(element, ...children) {
   const fresh = make("div", {}, ...children);
   if (fresh.innerHTML === element.innerHTML) return;
@@ -42,5 +42,5 @@ export function toast(text, bad = false) {
 export function saveFile(blob, name) {
   const link = make("a", { href: URL.createObjectURL(blob), download: name });
   link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href), 60_000); // some browsers read it later
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000); // some browsers read the URL asynchronously
 }

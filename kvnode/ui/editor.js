@@ -1,5 +1,5 @@
-// One key on the right: shown, edited, saved, deleted. Typed text leaves the editor only when its user says
-// so: whatever comes from the node while something is unsaved is offered beside it.
+// The right-hand pane, which shows, edits, saves and deletes one key. Unsaved edits are never discarded without
+// the user's consent: a concurrent change is displayed next to them.
 
 import { secret } from "./token.js";
 import { Follower } from "./watch.js";
@@ -14,13 +14,13 @@ import { drawValue, isSameValue, NO_TEXT, putValue, replaceValue, startValue, ty
 
 const BLANK = { index: 0, lock: 0, session: "", ttl: "", flags: "0", size: 0, ...NO_TEXT };
 
-let key = null; // the open key; "" while a new one is being made
-let base = BLANK; // the entry that the text in the editor began with, or agreed to replace
-let theirs; // what somebody else has made of the entry meanwhile; null: deleted; undefined: no news
+let key = null; // the open key; "" for a new key, null if none is open
+let base = BLANK; // the entry that the edit is based on, or that the user chose to overwrite
+let theirs; // the concurrently changed entry; null if it was deleted, undefined if it is unchanged
 let shown = null; // the key whose text the editor holds
 let saving = false;
-let suggested = ""; // the beginning of a new key's name
-let tellPlace = () => {}; // called with the key that is open after a save or a deletion
+let suggested = ""; // the prefilled name of a new key
+let tellPlace = () => {}; // called with the open key after a save or a delete
 
 const follower = new Follower();
 
@@ -29,12 +29,12 @@ const isDirty = () => key !== null && !$("form").inert
   && (base.isReplaced || !isSameValue(typedValue(), base) || (key === "" && $("key").value !== suggested));
 
 export const mayLeave = () => !isDirty()
-  || confirm(`Drop the unsaved text of ${key === "" ? "the new key" : key}?`);
+  || confirm(`Discard unsaved changes to ${key === "" ? "the new key" : key}?`);
 
-// --- drawing -----------------------------------------------------------------------------------
+// --- rendering ---------------------------------------------------------------------------------
 
 const fact = (name, ...values) => make("div", {}, make("dt", { textContent: name }), make("dd", {}, ...values));
-const briefly = (duration) => duration.replace(/(?<=[a-z])0[ms]/g, ""); // 15m0s is 15m
+const briefly = (duration) => duration.replace(/(?<=[a-z])0[ms]/g, ""); // shortens 15m0s to 15m
 
 function drawFacts() {
   $("facts").hidden = key === "";
@@ -42,10 +42,10 @@ function drawFacts() {
     ...(base.index > base.created ? [fact("modified", base.index, timeOf(base.index))] : []),
     fact("created", base.created, timeOf(base.created)),
     fact("size", counted(base.size, "byte")),
-    ...(base.ttl ? [fact("time to live", `${briefly(base.ttl)}, begins anew with each save`)] : []),
-    ...(base.lock ? [fact("lock", base.lock)] : []),
+    ...(base.ttl ? [fact("TTL", `${briefly(base.ttl)}, restarts on every save`)] : []),
+    ...(base.lock ? [fact("lock index", base.lock)] : []),
     ...(base.session ? [fact("held by session", base.session)] : []),
-  ] : [fact("deleted", "saving makes it again")]));
+  ] : [fact("deleted", "save to recreate it")]));
 }
 
 function drawButtons() {
@@ -61,10 +61,10 @@ function drawNews(text = "") {
   $("news-choice").hidden = !offered;
   $("theirs-box").hidden = !theirs;
   $("theirs").textContent = theirs?.text ?? "";
-  $("take").textContent = theirs === null ? "Drop this text" : "Take the new value";
+  $("take").textContent = theirs === null ? "Discard my version" : "Load the new value";
   if (offered) {
-    text = theirs ? "Somebody else changed this key. Your text is still here, unsaved."
-      : `This key was deleted${base.ttl ? ", or its time was over" : ""}. Its text is still here.`;
+    text = theirs ? "Another client changed this key. Your edits are not saved yet."
+      : `This key was deleted${base.ttl ? " or has expired" : ""}. Its value is still in the editor.`;
   }
   $("news-text").textContent = text;
 }
@@ -77,7 +77,7 @@ function draw() {
   if (key === null) return;
   $("form-title").textContent = creating ? "New key" : key;
   $("key-field").hidden = !creating;
-  $("key").disabled = !creating; // else the browser asks for it, unseen, and nothing is saved
+  $("key").disabled = !creating; // a hidden required field would block form submission
   $("download").hidden = $("delete").hidden = base.index === 0;
   if (base.index) $("download").href = withStale(`${keyPath(key)}?raw`);
   $("past").hidden = creating;
@@ -99,19 +99,19 @@ function drawPast() {
   loadPast(key, replaceValue);
 }
 
-// --- what comes from the node --------------------------------------------------------------------
+// --- reading -------------------------------------------------------------------------------------
 
-// Takes in how the open key is now, and drops nothing that was typed.
+// Applies the latest state of the open key (null if deleted) without discarding unsaved edits.
 function learn(entry) {
   if (saving || !key || $("form").inert) return;
   if ((entry?.index ?? 0) === base.index) {
     if (!entry || entry.ttl === base.ttl) return;
-    base = { ...base, ttl: entry.ttl }; // a renewal moves no index
+    base = { ...base, ttl: entry.ttl }; // a TTL renewal does not change the index
     drawFacts();
   } else if (entry && (!isDirty() || isSameValue(typedValue(), entry))) {
     show(key, entry);
     const time = new Date().toLocaleTimeString();
-    drawNews(`Somebody else changed this key just now (${time}, index ${entry.index}). This is how it is.`);
+    drawNews(`Another client changed this key (${time}, index ${entry.index}). The new value is shown.`);
   } else {
     theirs = entry;
     drawNews();
@@ -128,7 +128,7 @@ export async function refreshKey() {
   const name = key;
   if (!name) return;
   const { entry } = await readKey(name);
-  if (key === name) learn(entry); // else another one was opened meanwhile
+  if (key === name) learn(entry); // unless another key has been opened since
 }
 
 export function closeKey() {
@@ -137,29 +137,30 @@ export function closeKey() {
   draw();
 }
 
-// A key that is gone is shown as it last was, as far as that is known.
+// Shows the last value of a deleted key. Returns false if the history has none and the key is still the open
+// one.
 async function showDeleted(name) {
-  const { revisions } = await readPast(name, 2); // the newest one is the deletion
+  const { revisions } = await readPast(name, 2); // the newest revision is the delete
   const { content } = revisions.find((revision) => revision.content) ?? {};
   if (!content || key !== name) return key !== name;
   show(name, { ...BLANK, ...content });
-  const how = revisions[0].by === "expire" ? "The time of this key was over" : "This key was deleted";
-  drawNews(`${how} at index ${revisions[0].index}. This was its last value: save it to bring the key back for good.`);
+  const how = revisions[0].by === "expire" ? "This key expired" : "This key was deleted";
+  drawNews(`${how} at index ${revisions[0].index}. Its last value is shown. Save it to restore the key without a TTL.`);
   watch();
   return true;
 }
 
 export async function openKey(name) {
   follower.stop();
-  $("form").inert = true; // what is typed now would be lost
+  $("form").inert = true; // input during loading would be lost
   key = name;
   let entry;
   try {
     ({ entry } = await readKey(name));
-    if (key !== name) return; // another one was opened meanwhile
+    if (key !== name) return; // another key has been opened since
     if (!entry) {
       if (await showDeleted(name)) return;
-      throw new Error(`There is no key ${name}`);
+      throw new Error(`Key not found: ${name}`);
     }
   } catch (error) {
     toast(error.message, true);
@@ -169,7 +170,7 @@ export async function openKey(name) {
   show(name, entry);
   watch();
   const top = $("form").getBoundingClientRect().top;
-  if (top > innerHeight / 2) $("form").scrollIntoView(); // on a small screen it is below the list
+  if (top > innerHeight / 2) $("form").scrollIntoView(); // on a small screen, the editor is below the list
 }
 
 export function newKey(prefix) {
@@ -180,13 +181,14 @@ export function newKey(prefix) {
   $("key").focus();
 }
 
-// --- what goes to the node ------------------------------------------------------------------------
+// --- writing --------------------------------------------------------------------------------------
 
-// Writes what was typed, if the key is still as it was when that `began`. Returns the entry as it is then, or null.
+// Writes `sent` if the key still has the index of the entry `began`. Returns the new entry, or null on a
+// conflict.
 async function write(name, began, sent) {
   let now = BLANK;
   if (key !== "") {
-    now = (await readKey(name)).entry ?? { ...BLANK, ttl: began.ttl }; // for its time to live: a renewal moves no index
+    now = (await readKey(name)).entry ?? { ...BLANK, ttl: began.ttl }; // reread the TTL: renewals do not change the index
     if (now.index !== began.index) return null;
   }
   const index = await writeKey(name, now, sent);
@@ -196,12 +198,12 @@ async function write(name, began, sent) {
 }
 
 async function save() {
-  if (saving || $("form").inert) return; // while a key is being opened, the text is still that of the last one
+  if (saving || $("form").inert) return; // while a key is loading, the editor still holds the previous key's value
   const [opened, began, sent] = [key, base, typedValue()];
   const creating = opened === "";
   const name = creating ? $("key").value : opened;
   if (base.lock && !base.session
-    && !confirm(`${name} is not locked now. Saving sets its LockIndex, ${base.lock}, back to 0. Save?`)) return;
+    && !confirm(`${name} is not locked. Saving resets its LockIndex from ${base.lock} to 0. Save anyway?`)) return;
   saving = true;
   drawButtons();
   let written = null;
@@ -209,16 +211,16 @@ async function save() {
   try {
     written = await write(name, began, sent);
     if (!written) {
-      problem = creating ? "This key exists already; nothing was saved."
-        : "Somebody else changed this key meanwhile; nothing was saved.";
+      problem = creating ? "Not saved: this key already exists."
+        : "Not saved: another client changed this key.";
     }
   } catch (error) {
     problem = error.message;
   }
   saving = false;
-  const isOpen = key === opened && base === began; // else something else is by now
+  const isOpen = key === opened && base === began; // false if the user has navigated away
   if (isOpen && written) {
-    [key, shown, base, theirs] = [name, name, written, undefined]; // and what was typed since stays in the editor
+    [key, shown, base, theirs] = [name, name, written, undefined]; // edits made during the save stay in the editor
     draw();
     watch();
     toast("Saved.");
@@ -229,24 +231,24 @@ async function save() {
   if (isOpen) toast(problem, true);
   else toast(problem ? `${name}: ${problem}` : `Saved ${name}.`, Boolean(problem));
   drawButtons();
-  await refreshKey().catch(() => {}); // news that came during the save was left aside
+  await refreshKey().catch(() => {}); // changes were ignored during the save
 }
 
 async function remove() {
-  const notes = [isDirty() ? "Your unsaved text is dropped." : "", base.session ? "A session holds its lock." : ""];
+  const notes = [isDirty() ? "Your unsaved changes will be lost." : "", base.session ? "A session holds its lock." : ""];
   if (!confirm([`Delete ${key}?`, ...notes].join(" ").trim())) return;
   const [name, entry, text] = [key, base, typedValue()];
   try {
     const deleted = await deleteKey(name, entry);
     const showAgain = () => { if (!isDirty()) location.hash = placeOf(name); };
     if (deleted) offerUndo(`Deleted ${name}.`, name, [{ ...entry, name }], showAgain);
-    else toast(`Somebody else changed ${name} meanwhile; it was not deleted.`, true);
-    if (key !== name) return; // another one was opened meanwhile
+    else toast(`Not deleted: another client changed ${name}.`, true);
+    if (key !== name) return; // another key has been opened since
     if (!deleted) await refreshKey();
     else if (isSameValue(typedValue(), text)) {
       closeKey();
       tellPlace(null);
-    } else learn(null); // what was typed since stays
+    } else learn(null); // keep edits made during the delete
   } catch (error) {
     toast(error.message, true);
   }
@@ -264,20 +266,20 @@ function takeTheirs() {
 }
 
 function keepMine() {
-  base = { ...(theirs ?? { ...BLANK, ttl: base.ttl }), isReplaced: true }; // there is something to save, whatever the text
+  base = { ...(theirs ?? { ...BLANK, ttl: base.ttl }), isReplaced: true }; // enables Save even if the text is unchanged
   theirs = undefined;
   draw();
   $("value").focus();
 }
 
-// A link carries no token: with one the value is fetched here, and saved from memory.
+// A link cannot send the token header, so with a token the value is fetched by script and saved from memory.
 async function download(event) {
   if (!secret()) return;
   event.preventDefault();
   const name = key;
   try {
     const answer = await ask("GET", $("download").href);
-    if (!answer.ok) throw new Error(`There is no key ${name} any more.`);
+    if (!answer.ok) throw new Error(`The key ${name} no longer exists.`);
     saveFile(await answer.blob(), name.split("/").pop());
   } catch (error) {
     toast(error.message, true);

@@ -1,4 +1,4 @@
-// Values as people read them. Nothing here touches the page or the node.
+// Pure functions that convert values between bytes, base64 and editable text, and format JSON.
 
 export const decodeBase64 = (text) => Uint8Array.from(atob(text ?? ""), (c) => c.charCodeAt(0));
 
@@ -8,8 +8,9 @@ export function encodeBase64(bytes) {
   return btoa(binary);
 }
 
-// A value is edited as text only without control characters or a byte order mark. Where all line ends are "\r\n",
-// the text has "\n" instead; where they are mixed, each "\r" stays in it as a character, which the editor marks.
+// Decodes a value for editing. Returns null for invalid UTF-8, control characters or a byte order mark. If all
+// line endings are "\r\n", they are converted to "\n". If they are mixed, each "\r" is kept, and the editor
+// marks it.
 function asText(bytes) {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
@@ -21,7 +22,7 @@ function asText(bytes) {
   }
 }
 
-// What the editor holds: a text, or with `bytes` a value that is no text, and a picture of it.
+// Returns the editor content for a value. For a binary value, `bytes` is set and `text` is a hex dump.
 export function asContent(bytes) {
   const text = asText(bytes);
   return text ? { ...text, bytes: null } : { text: hexDump(bytes), lineEnd: "\n", bytes };
@@ -40,12 +41,12 @@ function hexDump(bytes) {
     const shown = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".")).join("");
     lines.push(`${at.toString(16).padStart(6, "0")}  ${hex.padEnd(47)}  ${shown}`);
   }
-  if (bytes.length > 4096) lines.push(`… ${(bytes.length - 4096).toLocaleString()} bytes more`);
+  if (bytes.length > 4096) lines.push(`… ${(bytes.length - 4096).toLocaleString()} more bytes`);
   return lines.join("\n");
 }
 
-// Lays JSON out anew. Every string, number and name stays as it was written; only the white space between
-// them changes. Throws what the browser says when the text is no JSON.
+// Pretty-prints JSON. Only whitespace changes: strings and numbers keep their exact spelling. Throws the
+// browser's SyntaxError if the text is not valid JSON.
 export function formatJson(text) {
   JSON.parse(text);
   const tokens = text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g);

@@ -1,4 +1,5 @@
-// What is done with all keys below a prefix: each begins by saying how many they are.
+// Exports, copies, moves and deletes all keys under a prefix. Copy, move and delete first show the number of
+// keys.
 
 import { ask, askJson, canBeWritten, keyPath, readPage } from "./api.js";
 import { $, counted, saveFile, toast } from "./dom.js";
@@ -6,13 +7,13 @@ import { asBytes, encodeBase64 } from "./encoding.js";
 import { offerUndo } from "./undo.js";
 
 const PAGE_KEYS = 500;
-const UNDO_KEYS_MAX = 5000; // what a tab remembers for "Undo"
+const UNDO_KEYS_MAX = 5000; // the largest folder that is kept in memory for Undo
 const UNDO_BYTES_MAX = 64 * 1024 * 1024;
 
 const WORDS = { delete: "Delete", copy: "Copy", move: "Move" };
 
-let task = null; // what was chosen last: `action`, one of WORDS; `prefix`; and `count`, as it was shown
-let whenDone = () => {}; // called with the prefix to show
+let task = null; // the latest operation: `action` (a key of WORDS), `prefix`, and the `count` shown to the user
+let whenDone = () => {}; // called with the prefix to navigate to
 
 const countKeys = (prefix) => askJson(`${keyPath(prefix)}?keys&count`);
 
@@ -24,7 +25,7 @@ async function* pagesOf(prefix) {
   }
 }
 
-// In the form of `kvnode kv export` and `consul kv export`. Flags are written by hand: they use 64 bits.
+// The format of `kvnode kv export` and `consul kv export`. The JSON is built by hand to preserve 64-bit flags.
 const exportRow = (entry) => `\t{
 \t\t"key": ${JSON.stringify(entry.name)},
 \t\t"flags": ${entry.flags},
@@ -32,13 +33,13 @@ const exportRow = (entry) => `\t{
 \t}`;
 
 async function exportFolder(prefix) {
-  const parts = []; // the browser can keep them on disk
+  const parts = []; // blobs, which the browser can spill to disk
   let read = 0;
   try {
     for await (const found of pagesOf(prefix)) {
       if (found.length) parts.push(new Blob([read ? ",\n" : "[\n", found.map(exportRow).join(",\n")]));
       read += found.length;
-      toast(`Reading: ${counted(read, "key")}`);
+      toast(`Exporting: ${counted(read, "key")}`);
     }
     parts.push(read ? "\n]\n" : "[]\n");
     saveFile(new Blob(parts, { type: "application/json" }), `${prefix.split("/").at(-2) ?? "all"}.json`);
@@ -56,12 +57,12 @@ async function open(action, prefix) {
     toast(error.message, true);
     return;
   }
-  if (task !== mine) return; // something else was chosen meanwhile
+  if (task !== mine) return; // another operation has been started since
   const keys = counted(mine.count, "key");
   $("folder-title").textContent = `${WORDS[action]} ${prefix}`;
-  $("folder-text").textContent = action === "delete" ? `${keys} below ${prefix} will be deleted at once.`
-    : action === "copy" ? `Copies ${keys} below ${prefix} in one step, without their locks.`
-      : `Moves ${keys} below ${prefix} in one step. Locked keys cannot be moved.`;
+  $("folder-text").textContent = action === "delete" ? `${keys} under ${prefix} will be deleted.`
+    : action === "copy" ? `Copies ${keys} under ${prefix} atomically, without their locks.`
+      : `Moves ${keys} under ${prefix} atomically. Locked keys cannot be moved.`;
   $("target-field").hidden = $("overwrite-field").hidden = action === "delete";
   $("target").disabled = action === "delete";
   $("target").value = prefix;
@@ -74,12 +75,12 @@ async function open(action, prefix) {
   if (action !== "delete") $("target").focus();
 }
 
-// Whether the dialog still shows this one: it can be closed while the node works.
+// Whether the dialog still shows this operation. The user can close it while a request is pending.
 const isShown = (mine) => mine === task && $("folder-box").open;
 
 // --- delete, and undo ---------------------------------------------------------------------------------
 
-// Returns null when it is more than a tab should remember.
+// Reads all entries under a prefix. Returns null if they exceed the limits for Undo.
 async function readForUndo(prefix) {
   const entries = [];
   let size = 0;
@@ -95,22 +96,22 @@ async function deleteAll(mine) {
   const { prefix } = mine;
   const entries = await readForUndo(prefix);
   const count = entries?.length ?? await countKeys(prefix);
-  if (!isShown(mine)) return; // cancelled: nothing was deleted yet
+  if (!isShown(mine)) return; // cancelled before anything was deleted
   const notes = [
-    count > mine.count ? `There are ${counted(count, "key")} by now.` : "",
-    entries ? "" : "This is too much to be undone here; an export would keep it.",
-    entries?.every(({ name }) => canBeWritten(name)) === false ? "Some have names that cannot be brought back here." : "",
+    count > mine.count ? `The folder now contains ${counted(count, "key")}.` : "",
+    entries ? "" : "The folder is too large for Undo. Export it first to keep a copy.",
+    entries?.every(({ name }) => canBeWritten(name)) === false ? "Undo cannot restore some keys because of their names." : "",
   ].filter(Boolean);
   if (notes.length && !confirm(`${notes.join(" ")} Delete ${prefix} now?`)) return;
   const tell = (text) => (entries ? offerUndo(text, prefix, entries, () => whenDone(prefix)) : toast(text));
   try {
     await ask("DELETE", `${keyPath(prefix)}?recurse`);
   } catch (error) {
-    const isKnown = error.status < 500; // without an answer nobody knows; "Undo" leaves alone what is there
-    if (!isKnown) tell(`It is not known whether the keys below ${prefix} were deleted.`);
+    const isKnown = error.status < 500; // otherwise the outcome is unknown; Undo is safe, as it skips existing keys
+    if (!isKnown) tell(`The keys under ${prefix} may or may not have been deleted.`);
     throw error;
   }
-  tell(`Deleted ${counted(count, "key")} below ${prefix}.`);
+  tell(`Deleted ${counted(count, "key")} under ${prefix}.`);
   if (isShown(mine)) whenDone(prefix.slice(0, prefix.lastIndexOf("/", prefix.length - 2) + 1));
 }
 
@@ -119,11 +120,11 @@ async function deleteAll(mine) {
 async function transfer(mine) {
   const { action, prefix } = mine;
   const target = $("target").value.replace(/\/*$/, "/");
-  if (target === "/" || target === prefix) throw new Error("Choose another folder.");
+  if (target === "/" || target === prefix) throw new Error("Choose a destination other than the source folder or the root.");
   const query = new URLSearchParams({ [action]: prefix, recurse: "" });
   if ($("overwrite").checked) query.set("overwrite", "");
   const answer = await ask("PUT", `${keyPath(target)}?${query}`);
-  if (answer.status === 404) throw new Error("There is nothing any more to take.");
+  if (answer.status === 404) throw new Error("The source folder no longer contains any keys.");
   const done = Number(answer.headers.get("X-Kvnode-Count"));
   toast(`${action === "copy" ? "Copied" : "Moved"} ${counted(done, "key")} to ${target}.`);
   if (isShown(mine)) whenDone(target);
@@ -143,7 +144,7 @@ async function submit(event) {
   if (mine === task) $("folder-do").disabled = false;
 }
 
-// `listed` tells the prefix whose names are listed, `done` shows another one.
+// `listed` returns the prefix of the listed folder, and `done` navigates to a prefix.
 export function startFolder(listed, done) {
   whenDone = done;
   $("export").addEventListener("click", () => exportFolder(listed()));

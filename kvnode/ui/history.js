@@ -1,11 +1,11 @@
-// What a key was: its newest revisions, each of which can be put into the editor.
+// The history of a key: its latest revisions, each of which can be loaded into the editor.
 
 import { ask, exactFlags, keyPath } from "./api.js";
 import { $, button, counted, make } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
 import { timeOf } from "./timestamps.js";
 
-// Returns the revisions, the newest first, with `content` null where the key was deleted.
+// Returns a key's revisions, newest first. `content` is null for a delete.
 export async function readPast(key, limit) {
   const answer = await ask("GET", `${keyPath(key)}?history&limit=${limit}`);
   const json = answer.status === 404 ? "[]" : await answer.text();
@@ -23,28 +23,28 @@ export async function readPast(key, limit) {
 }
 
 function revisionRow({ index, by, content }, use) {
-  const take = button("Use", () => use(content), "", `Use the value of index ${index}`);
+  const take = button("Load", () => use(content), "", `Load the value at index ${index}`);
   take.disabled = !content;
-  take.title = "Put this value into the editor; it is not saved yet";
+  take.title = "Load this value into the editor without saving it";
   let shown = "deleted";
   if (content) shown = content.bytes ? `${counted(content.bytes.length, "byte")}, binary` : content.text.slice(0, 200);
   return make("li", {}, make("b", { textContent: index }), timeOf(index), make("span", { textContent: by }),
     make("code", { textContent: shown }), take);
 }
 
-// `use` takes what the key was at a revision.
+// Shows a key's history. `use` is called with the content of the revision that the user selects.
 export async function loadPast(key, use) {
-  if ($("past").dataset.key !== key) { // what is listed belongs to another one
+  if ($("past").dataset.key !== key) { // the list still shows another key
     $("revisions").replaceChildren();
     $("past-note").textContent = "";
   }
   $("past").dataset.key = key;
   try {
     const { revisions, more, oldest } = await readPast(key, 50);
-    if ($("past").dataset.key !== key) return; // another one was opened meanwhile
+    if ($("past").dataset.key !== key) return; // another key has been opened since
     $("revisions").replaceChildren(...revisions.map((revision) => revisionRow(revision, use)));
-    $("past-note").textContent = more ? "There are older ones."
-      : Number(oldest) ? `Changes are kept from index ${oldest} on.` : "";
+    $("past-note").textContent = more ? "Older revisions are not shown."
+      : Number(oldest) ? `The retained history starts at index ${oldest}.` : "";
   } catch (error) {
     if ($("past").dataset.key === key) $("past-note").textContent = error.message;
   }

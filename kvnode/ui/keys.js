@@ -1,24 +1,24 @@
-// The list on the left: the names of one level, cut at the next slash, or others that were looked for.
+// The left-hand list, which shows the keys and subfolders of one folder, or search results.
 
 import { isLimited } from "./token.js";
 import { Follower } from "./watch.js";
 import { ask, hashOf, keyPath } from "./api.js";
 import { $, make, redraw, toast } from "./dom.js";
 
-const PAGE_KEYS = 500; // drawn at once
-const NAMES_MAX = 20_000; // read of one level
+const PAGE_KEYS = 500; // names rendered initially and per "Show more"
+const NAMES_MAX = 20_000; // names fetched per folder
 const LONG_LIST_REST_MS = 10_000;
 
 const follower = new Follower();
-let prefix = null; // of the listed level: empty or ending with a slash
-let index = 0; // of the answer that `names` are from; 0: there was none yet
-let names = []; // of this level
-let isCut = false; // whether it has more than these
-let found = null; // what is listed instead: `names` from anywhere below it, and a `note`; see `search.js`
+let prefix = null; // the listed folder: empty, or ending with a slash
+let index = 0; // the index of the response that `names` came from; 0 before the first response
+let names = []; // the keys and subfolders of the folder
+let isCut = false; // whether `names` was truncated at NAMES_MAX
+let found = null; // search results (`names` and a `note`) that replace the list; see `search.js`
 let shown = PAGE_KEYS;
-let current = null; // the key that is open
+let current = null; // the open key
 
-// Where the page shows this name: a key that ends with a slash is not the level below it.
+// Returns the URL fragment of a key. `?key` distinguishes a key that ends with a slash from the folder.
 export const placeOf = (key) => hashOf(key) + (key.endsWith("/") ? "?key" : "");
 const isFolder = (name) => name.endsWith("/") && name !== prefix && found === null;
 export const linkOf = (name) => (isFolder(name) ? hashOf(name) : placeOf(name));
@@ -45,11 +45,11 @@ function drawCrumbs() {
 
 function note(count) {
   if (found) return found.note;
-  if (isCut) return `These are the first ${names.length.toLocaleString()} names. To find others, search “in subfolders”.`;
+  if (isCut) return `Showing the first ${names.length.toLocaleString()} names. To search all keys, select “in subfolders”.`;
   if (count) return "";
-  if (names.length) return "Nothing here matches.";
-  if (!index) return "The keys are not known yet.";
-  return isLimited() ? "There is no key here that you may read; another token may see more." : "No keys here yet.";
+  if (names.length) return "No matching keys.";
+  if (!index) return "The keys have not been loaded yet.";
+  return isLimited() ? "No keys are visible. ACLs may hide keys from your token." : "No keys here yet.";
 }
 
 function draw() {
@@ -77,7 +77,7 @@ export function markKey(key) {
   if (prefix !== null) draw();
 }
 
-// Brings the open key into sight in a long list; the page itself stays where it is.
+// Scrolls the list, but not the page, so that the open key is visible.
 export function revealKey() {
   const at = listedNames().indexOf(current);
   if (at >= shown) {
@@ -90,14 +90,14 @@ export function revealKey() {
   if (link && (link.top < top || link.bottom > bottom)) list.scrollTop += link.top - top - height / 2;
 }
 
-// Lists others than the names of this level; null: these again.
+// Shows search results instead of the folder's contents. Passing null shows the folder again.
 export function listFound(others) {
-  if (others?.names !== found?.names) shown = PAGE_KEYS; // a search brings more of the same list
+  if (others?.names !== found?.names) shown = PAGE_KEYS; // a running search appends to the same array
   found = others;
   draw();
 }
 
-// A browser has six connections to a node for all its windows: this one is soon free again.
+// The wait is short because a browser shares six connections per host among all its tabs.
 async function readNames(level, { after, signal } = {}) {
   const wait = after ? `&wait=10s&index=${after}` : "";
   const answer = await ask("GET", `${keyPath(level)}?keys&separator=%2F&limit=${NAMES_MAX}${wait}`, { signal });
@@ -115,7 +115,7 @@ export async function loadKeys(level = prefix) {
   }
   try {
     const answer = await readNames(level);
-    if (level !== prefix) return; // another one was opened meanwhile
+    if (level !== prefix) return; // another folder has been opened since
     ({ index, listed: names, more: isCut } = answer);
   } catch (error) {
     toast(error.message, true);
@@ -125,7 +125,7 @@ export async function loadKeys(level = prefix) {
   followKeys();
 }
 
-// Shows what others make and delete; a long list is read again less often.
+// Keeps the list up to date as other clients create and delete keys. A long list is refreshed less often.
 export function followKeys() {
   const level = prefix;
   if (document.hidden || !index || !$("keys").checkVisibility()) {

@@ -1,4 +1,4 @@
-// The cards on top: who is in the cluster, and whether all is well.
+// The member cards and the cluster health indicator at the top of the page.
 
 import { ask, leaderSeen } from "./api.js";
 import { $, make, redraw } from "./dom.js";
@@ -16,7 +16,7 @@ function memberCard(pod) {
       make("span", { className: `tag ${role}`, textContent: role })),
     make("div", { className: "address", textContent: pod.address + version, title: pod.node_id }));
   if (!pod.reachable) {
-    card.append(make("div", { className: "quiet", textContent: pod.error.replace(`${pod.address}: `, "").replace(/^\[Errno \d+\] /, "") || "no answer" }));
+    card.append(make("div", { className: "quiet", textContent: pod.error.replace(`${pod.address}: `, "").replace(/^\[Errno \d+\] /, "") || "no response" }));
     return card;
   }
   const numbers = make("div", { className: "numbers" });
@@ -34,22 +34,22 @@ function sayHealth(pods) {
   const pill = $("health");
   const digests = new Set(reachable.map((pod) => pod.digest).filter(Boolean));
   if (!leader) [pill.className, pill.textContent] = ["pill bad", "no leader"];
-  else if (digests.size > 1) [pill.className, pill.textContent] = ["pill bad", "data differs"];
+  else if (digests.size > 1) [pill.className, pill.textContent] = ["pill bad", "data mismatch"];
   else if (reachable.length < pods.length) {
     [pill.className, pill.textContent] = ["pill warn", `${reachable.length} of ${pods.length} reachable`];
   } else [pill.className, pill.textContent] = ["pill good", "healthy"];
   const compared = reachable.find((pod) => pod.digest);
   $("verdict").textContent = digests.size > 1
-    ? "The members hold different data at one index. Look at the logs before anything else."
-    : compared && reachable.length > 1 ? `Data equal on all reachable members at index ${compared.digest_index.toLocaleString()}.` : "";
+    ? "Members have different data at the same index. Check their logs before you take any other action."
+    : compared && reachable.length > 1 ? `Data is identical on all reachable members at index ${compared.digest_index.toLocaleString()}.` : "";
 }
 
-// Whoever may not see the members sees the page without them.
+// The members and the health indicator are hidden if ACLs deny access to them.
 function show(allowed) {
   $("members-box").hidden = $("health").hidden = !allowed;
 }
 
-// Returns the error if there was one, as `loadSessions` and `loadRegistry` do.
+// Returns the error, or null on success, like `loadSessions` and `loadRegistry`.
 export async function loadMembers() {
   try {
     const [pods, { Servers: servers }] = await Promise.all([

@@ -1,16 +1,16 @@
-// Looking for names: the filter of one level, the search below it, and what was deleted there lately.
+// Finding keys: the folder filter, the search in subfolders, and the list of recently deleted keys.
 
 import { readDeleted } from "./deleted.js";
 import { linkOf, listedNames, listedPrefix, listFound } from "./keys.js";
 import { hashOf, readPage } from "./api.js";
 import { $, toast } from "./dom.js";
 
-const PAGE_NAMES = 10_000; // in one request
-const FOUND_MAX = 5000; // a search ends there
+const PAGE_NAMES = 10_000; // per request
+const FOUND_MAX = 5000; // a search stops after this many matches
 
-let running = null; // what this search is for: another one ends it
+let running = null; // identifies the current search; starting another one cancels it
 
-// Begins another search. Returns whether it is still the one that is wanted, to be asked after each wait.
+// Starts a search. Returns a function that reports whether it is still current; call it after every await.
 function begin() {
   const [mine, level] = [running = {}, listedPrefix()];
   $("deleted").ariaPressed = "false";
@@ -35,11 +35,11 @@ async function search() {
       listFound({
         names: hits,
         note: `${hits.length.toLocaleString()} of ${read.toLocaleString()} keys match`
-          + (after === null ? "." : hits.length < FOUND_MAX ? "; searching…" : "; the search ended there."),
+          + (after === null ? "." : hits.length < FOUND_MAX ? "; searching…" : "; stopped at the result limit."),
       });
     }
   } catch (error) {
-    if (isWanted()) listFound({ names: hits, note: `The search has failed: ${error.message}` });
+    if (isWanted()) listFound({ names: hits, note: `Search failed: ${error.message}` });
   }
 }
 
@@ -55,7 +55,7 @@ async function showDeleted() {
     $("deleted").ariaPressed = "true";
     listFound({
       names: deleted,
-      note: deleted.length ? "These were deleted lately. Open one to bring it back." : "Nothing was deleted here lately.",
+      note: deleted.length ? "Recently deleted keys. Open one to restore it." : "No keys were deleted here recently.",
     });
   } catch (error) {
     toast(error.message, true);
@@ -69,13 +69,13 @@ function onType() {
   else search();
 }
 
-// Enter opens the key of this very name, or the only match; a text with a slash is a way further down.
+// Enter opens the exact match or the only match. Otherwise, input that contains a slash is a relative path.
 function openMatch() {
   const [typed, prefix, matches] = [$("filter").value, listedPrefix(), listedNames()];
   const exact = matches.find((name) => name === prefix + typed);
   if (exact || matches.length === 1) location.hash = linkOf(exact ?? matches[0]);
   else if (typed.includes("/")) location.hash = hashOf(prefix + typed);
-  else toast(!matches.length ? "Nothing here matches." : `${matches.length.toLocaleString()} names match: type more, or choose one.`);
+  else toast(!matches.length ? "No matching keys." : `${matches.length.toLocaleString()} names match. Refine the filter or select one.`);
 }
 
 export function startSearch() {

@@ -1,4 +1,4 @@
-// Who holds which lock, and how to end that.
+// The locks view, which lists sessions with their locks, releases locks and destroys sessions.
 
 import { isLimited } from "./token.js";
 import { ask, askJson, keyPath } from "./api.js";
@@ -7,18 +7,18 @@ import { $, button, make, redraw, toast } from "./dom.js";
 import { timeOf } from "./timestamps.js";
 
 const SHOWN_MAX = 500;
-const LOCKS_MAX = 1000; // in the node's answer
+const LOCKS_MAX = 1000; // the most locks that the node returns
 
 const describe = ({ TTL, Behavior }) => [
-  TTL ? `ends when it is not renewed for ${TTL}` : "has no time limit",
-  ...(Behavior === "delete" ? ["deletes its keys when it ends"] : []),
+  TTL ? `TTL ${TTL}` : "no TTL",
+  ...(Behavior === "delete" ? ["deletes its keys when invalidated"] : []),
 ].join(" · ");
 
 async function act(question, request, done) {
   if (!confirm(question)) return;
   try {
     const answer = await request();
-    if ((await answer.text()).trim() !== "true") throw new Error("It was released meanwhile.");
+    if ((await answer.text()).trim() !== "true") throw new Error("The lock was already released.");
     toast(done);
   } catch (error) {
     toast(error.message, true);
@@ -27,16 +27,16 @@ async function act(question, request, done) {
 }
 
 const release = (session, key) => act(
-  `Release the lock of ${key}? The program that holds it may go on as if nothing had happened.`,
+  `Release the lock on ${key}? The client that holds it may not notice and keep running.`,
   () => ask("PUT", `${keyPath(key)}?release=${session.ID}&keep`),
   `Released ${key}.`);
 
 const end = (session, keys) => act(
-  `End the session ${session.Name || session.ID}? All its locks are ${
+  `Destroy session ${session.Name || session.ID}? All its locks will be ${
     session.Behavior === "delete" ? "deleted with their keys" : "released"}; ${keys.length || "none"} of them ${
     keys.length === 1 ? "is" : "are"} shown here.`,
   () => ask("PUT", `../v1/session/destroy/${session.ID}`),
-  "The session has ended.");
+  "Session destroyed.");
 
 const keyRow = (session, key) => make("li", {},
   make("a", { href: placeOf(key), textContent: key }), button("Release", () => release(session, key), "", `Release ${key}`));
@@ -46,11 +46,11 @@ const sessionRow = (session, keys, all) => make("article", { className: "row" },
     make("strong", { textContent: session.Name || "(no name)" }),
     make("span", { className: "quiet", textContent: `on ${session.Node}` }),
     make("span", { className: "spacer" }),
-    button("End session", () => end(session, keys), "danger", `End session ${session.ID}`)),
+    button("Destroy session", () => end(session, keys), "danger", `Destroy session ${session.ID}`)),
   make("p", { className: "quiet small" }, `${describe(session)} · id `, make("code", { textContent: session.ID }), " ",
-    timeOf(session.CreateIndex, "· began")),
+    timeOf(session.CreateIndex, "· created")),
   keys.length ? make("ul", { className: "locks" }, ...keys.map((key) => keyRow(session, key)))
-    : make("p", { className: "quiet", textContent: all ? "Holds no lock." : "Holds none of the locks that are shown." }));
+    : make("p", { className: "quiet", textContent: all ? "Holds no locks." : "Holds none of the listed locks." }));
 
 export async function loadSessions() {
   try {
@@ -62,10 +62,10 @@ export async function loadSessions() {
     redraw($("sessions"), ...sessions.slice(0, SHOWN_MAX).map((session) => sessionRow(session, keysOf(session), all)));
     const notes = [];
     if (!sessions.length) {
-      notes.push(isLimited() ? "There is no session that you may see; another token may see more." : "There are no sessions, and so no locks.");
+      notes.push(isLimited() ? "No sessions are visible. ACLs may hide sessions from your token." : "No sessions or locks.");
     }
     if (sessions.length > SHOWN_MAX) notes.push(`${(sessions.length - SHOWN_MAX).toLocaleString()} more sessions are not shown.`);
-    if (!all) notes.push("There are more locks than are shown.");
+    if (!all) notes.push("The list of locks is truncated.");
     $("sessions-note").textContent = notes.join(" ");
   } catch (error) {
     $("sessions-note").textContent = error.message;

@@ -1,13 +1,14 @@
-// About when something was changed. The log has indexes and no times, but the node remembers some.
+// Approximate modification times. The Raft log has no timestamps, but the node records when it applied some
+// indexes.
 
 import { ask } from "./api.js";
 import { make } from "./dom.js";
 
-const SOON_MS = 50; // what is drawn together is asked for together
-const INDEXES_MAX = 500; // in one request
+const SOON_MS = 50; // batches the lookups of elements that are rendered together
+const INDEXES_MAX = 500; // per request
 const UNITS = [["day", 86_400], ["hour", 3600], ["minute", 60]];
 
-const known = new Map(); // the time of an index; null: the node does not know it
+const known = new Map(); // time by index; null if the node does not know it
 const words = new Intl.RelativeTimeFormat("en", { numeric: "always" });
 
 function ago(time) {
@@ -24,7 +25,7 @@ function write(element) {
 
 let timer;
 
-// Writes the times on the page anew: they pass, and those of new indexes are asked for.
+// Updates all relative times on the page, and fetches the times of new indexes.
 export async function drawTimes() {
   const elements = [...document.querySelectorAll("time[data-index]")];
   const unknown = [...new Set(elements.map(({ dataset }) => Number(dataset.index)))].filter((index) => !known.has(index));
@@ -32,16 +33,16 @@ export async function drawTimes() {
     const asked = unknown.slice(0, INDEXES_MAX);
     try {
       const answer = await ask("GET", `../times?indexes=${asked}`);
-      const times = answer.ok ? await answer.json() : {}; // an older node has no times
+      const times = answer.ok ? await answer.json() : {}; // older versions do not have this endpoint
       for (const index of asked) known.set(index, times[index] ? new Date(times[index]) : null);
     } catch {
-      return; // whatever is wrong, other requests say it
+      return; // other requests will report the failure
     }
   }
   elements.forEach(write);
 }
 
-// An element that says about when an index was, as soon as that is known; `what` happened then.
+// Returns an element that shows the approximate time of an index once it is known, prefixed with `what`.
 export function timeOf(index, what = "") {
   const element = make("time", { className: "quiet" });
   Object.assign(element.dataset, { index, what });

@@ -1,4 +1,4 @@
-// The access token of this tab. It is kept for the tab alone, and goes with it.
+// The ACL token and its dialog. The token is kept in session storage, so it is discarded when the tab closes.
 
 import { $, make } from "./dom.js";
 
@@ -6,26 +6,26 @@ const NAME = "kvnode-token";
 
 export const secret = () => sessionStorage.getItem(NAME) ?? "";
 
-// Whether access rules are known to be on: what is listed may not be all.
+// Whether ACLs are known to be enabled, in which case lists may be filtered.
 export const isLimited = () => !$("access").hidden;
 
-// Access rules are on: offer to show a token, or another one.
+// Shows the button for entering or changing the token.
 export function offerToken() {
   $("access").hidden = false;
 }
 
-// A policy with its rules, if the token may read them.
+// Renders a policy, with its rules if the token may read them.
 async function policyRow(ask, { ID, Name }) {
   const rules = await ask("GET", `../v1/acl/policy/${ID}`).then((answer) => answer.json()).then(({ Rules }) => Rules)
-    .catch(() => "This token may not read its rules.");
-  return make("details", {}, make("summary", { textContent: Name }), make("pre", { textContent: rules || "everything" }));
+    .catch(() => "The policy's rules cannot be read with this token.");
+  return make("details", {}, make("summary", { textContent: Name }), make("pre", { textContent: rules || "(no rules)" }));
 }
 
 async function describe(ask) {
   $("access").hidden = false;
   $("rights").replaceChildren();
   if (!secret()) {
-    $("access").textContent = "Use a token";
+    $("access").textContent = "Set token";
     return;
   }
   try {
@@ -33,16 +33,16 @@ async function describe(ask) {
     const [policies, roles] = [token.Policies ?? [], token.Roles ?? []];
     $("access").textContent = token.Description || "Token in use";
     $("rights").replaceChildren(
-      make("p", { textContent: policies.length ? "It may do what these policies say:" : "It has no policy of its own." }),
+      make("p", { textContent: policies.length ? "Policies:" : "No policies are attached directly to this token." }),
       ...await Promise.all(policies.map((policy) => policyRow(ask, policy))),
       make("p", { textContent: roles.length ? `Roles: ${roles.map(({ Name }) => Name).join(", ")}` : "" }));
-  } catch (error) { // it is unknown, or nobody can say
-    $("access").textContent = "Token not confirmed";
+  } catch (error) { // the token is unknown, or the cluster is unavailable
+    $("access").textContent = "Token not verified";
     $("rights").textContent = error.message;
   }
 }
 
-// `changed` shows everything anew, with the other rights.
+// `changed` is called after the token has changed, to reload the view with the new permissions.
 export function startAccess(ask, changed) {
   const use = async (value) => {
     if (value) sessionStorage.setItem(NAME, value);
@@ -53,7 +53,7 @@ export function startAccess(ask, changed) {
     changed();
   };
   $("access").addEventListener("click", () => $("token-box").showModal());
-  $("token-box").addEventListener("close", () => { $("token").value = ""; }); // also what was not used
+  $("token-box").addEventListener("close", () => { $("token").value = ""; }); // also after Cancel
   $("token-form").addEventListener("submit", (event) => {
     event.preventDefault();
     use($("token").value.trim());

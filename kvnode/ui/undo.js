@@ -1,14 +1,14 @@
-// Deletions that can be taken back. The newest is offered, and stays until it is used or dismissed, or until
-// its key exists again; then the one before it is offered.
+// The undo stack for deletes. The latest delete is offered until it is undone or dismissed, or until its key is
+// recreated.
 
 import { writeKey } from "./api.js";
 import { $, counted, toast } from "./dom.js";
 
-const OFFERS_MAX = 10; // each may hold as much as `folder.js` allows
+const OFFERS_MAX = 10; // each can be as large as the limits in `folder.js` allow
 const WRITES_AT_A_TIME = 4;
 
 const offers = []; // { text, verb, name, entries, show }
-let restoring = 0; // deletions that are being taken back
+let restoring = 0; // the number of restores in progress
 
 function draw() {
   const offer = offers.at(-1);
@@ -19,21 +19,21 @@ function draw() {
   $("undo-do").textContent = offer.verb;
 }
 
-// `name` is that of the key or folder that was deleted with its `entries`; `show` is called when they are back.
+// Offers to restore the `entries` of the deleted key or folder `name`. `show` is called after the restore.
 export function offerUndo(text, name, entries, show, verb = "Undo") {
   offers.push({ text, verb, name, entries, show });
   if (offers.length > OFFERS_MAX) offers.shift();
   draw();
 }
 
-// This key exists again.
+// Removes the offers that would restore only this key, because it has been recreated.
 export function forgetUndo(key) {
   const useful = offers.filter(({ entries }) => entries.some(({ name }) => name !== key));
   offers.splice(0, offers.length, ...useful);
   draw();
 }
 
-// Keys that exist again by now are left as they are.
+// Restores deleted entries, skipping keys that have been recreated since.
 async function bringBack({ name, entries, show }) {
   const [waiting, failed] = [[...entries], []];
   let [written, problem] = [0, ""];
@@ -52,13 +52,13 @@ async function bringBack({ name, entries, show }) {
   restoring -= 1;
   const left = entries.length - written - failed.length;
   const isKey = entries.length === 1 && entries[0].name === name;
-  const back = isKey ? `${name} is back` : `Brought back ${counted(written, "key")} below ${name}`;
-  const notes = [left ? `${left} exist again and were left alone` : "",
-    entries.some(({ session }) => session) ? "locks were not taken again" : ""].filter(Boolean);
+  const back = isKey ? `Restored ${name}` : `Restored ${counted(written, "key")} under ${name}`;
+  const notes = [left ? `skipped ${counted(left, "existing key")}` : "",
+    entries.some(({ session }) => session) ? "locks were not reacquired" : ""].filter(Boolean);
   if (failed.length) {
-    offerUndo(`Not brought back: ${isKey ? name : `${counted(failed.length, "key")} below ${name}`}. ${problem}`,
+    offerUndo(`Could not restore ${isKey ? name : `${counted(failed.length, "key")} under ${name}`}. ${problem}`,
       name, failed, show, "Try again");
-  } else if (isKey && left) toast(`${name} exists again; it was left alone.`, true);
+  } else if (isKey && left) toast(`Not restored: ${name} already exists.`, true);
   else toast([back, ...notes].join("; ") + ".");
   if (written) show();
 }

@@ -1,4 +1,4 @@
-// What is edited: a text or bytes, and the flags. It is shown, copied, laid out anew, and read from a file.
+// The value and flags being edited, and the actions on them: copy, format and upload.
 
 import { drawCode, languageOf } from "./code-editor.js";
 import { $, toast } from "./dom.js";
@@ -6,8 +6,8 @@ import { asContent, formatJson, sameBytes } from "./encoding.js";
 
 export const NO_TEXT = { text: "", lineEnd: "\n", bytes: null };
 
-let lineEnd = "\n"; // of the text
-let bytes = null; // what is held when it is no text
+let lineEnd = "\n"; // the value's line ending, restored on save
+let bytes = null; // the value, if it is binary
 let editor; // see `startValue`
 
 export const typedValue = () => ({ text: $("value").value, flags: $("flags").value.trim() || "0", lineEnd, bytes });
@@ -16,8 +16,8 @@ export const isSameValue = (a, b) => a.flags === b.flags
   && (a.bytes || b.bytes ? sameBytes(a.bytes, b.bytes) : a.text === b.text && a.lineEnd === b.lineEnd);
 
 function labelOf(text) {
-  if (bytes) return "Value (no text: shown in hexadecimal)";
-  return text.includes("\r") ? "Value (line ends are mixed: ␍ marks each carriage return)" : "Value";
+  if (bytes) return "Value (binary, shown in hexadecimal)";
+  return text.includes("\r") ? "Value (mixed line endings: ␍ marks each carriage return)" : "Value";
 }
 
 export function drawValue() {
@@ -32,7 +32,7 @@ export function drawValue() {
   editor.drawButtons();
 }
 
-// What was there can be undone, except where the text was, or is, that of another key or a picture of bytes.
+// Sets the editor's content. This can be undone, unless it switches to another key or to or from a hex dump.
 export function putValue(content, isOther = false) {
   if (isOther || bytes || content.bytes) $("value").begin(content.text);
   else $("value").value = content.text;
@@ -40,9 +40,9 @@ export function putValue(content, isOther = false) {
   ({ lineEnd, bytes } = content);
 }
 
-// Puts something else into the editor; it is not saved yet.
+// Loads new content into the editor without saving it, after a confirmation if there are unsaved changes.
 export function replaceValue(content) {
-  if (editor.isDirty() && !confirm("Replace the unsaved text by this value?")) return;
+  if (editor.isDirty() && !confirm("Replace your unsaved changes with this value?")) return;
   putValue({ flags: typedValue().flags, ...content });
   drawValue();
   $("value").focus();
@@ -51,10 +51,10 @@ export function replaceValue(content) {
 async function copy() {
   try {
     await navigator.clipboard.writeText($("value").value);
-  } catch { // without HTTPS a browser has no clipboard for pages, but an old command
+  } catch { // the Clipboard API requires HTTPS, so fall back to execCommand
     $("value").select();
     if (!document.execCommand("copy")) {
-      toast("This browser lets pages copy only over HTTPS. The text is selected: copy it with Ctrl+C.", true);
+      toast("This browser allows copying only over HTTPS. The text is selected; press Ctrl+C to copy it.", true);
       return;
     }
   }
@@ -66,7 +66,7 @@ function format() {
     $("value").value = formatJson($("value").value);
     drawValue();
   } catch (error) {
-    toast(`This is not JSON: ${error.message}`, true);
+    toast(`Cannot format invalid JSON: ${error.message}`, true);
   }
 }
 
@@ -77,13 +77,13 @@ async function upload() {
   const name = editor.openedKey();
   try {
     const content = asContent(new Uint8Array(await file.arrayBuffer()));
-    if (editor.openedKey() === name) replaceValue(content); // else another one was opened meanwhile
+    if (editor.openedKey() === name) replaceValue(content); // unless another key has been opened since
   } catch (error) {
     toast(error.message, true);
   }
 }
 
-// `around` is the editor around the value: its functions `openedKey`, `isDirty` and `drawButtons`.
+// `around` provides the functions `openedKey`, `isDirty` and `drawButtons` of `editor.js`.
 export function startValue(around) {
   editor = around;
   $("upload").addEventListener("click", () => $("file").click());

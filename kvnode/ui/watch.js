@@ -1,8 +1,8 @@
-// Waits for changes while the page is seen, by a blocking query: it wakes for what is shown alone, where a
-// change feed would carry the values of everything whose name begins so.
+// Watches for changes with blocking queries. A blocking query returns only the displayed data, whereas the
+// change feed would send the values of all keys with the same prefix.
 
 const RETRY_MS = 3000;
-const REFUSED_REST_MS = 60_000; // a node notes each refusal in its log
+const REFUSED_REST_MS = 60_000; // delay after a 403, because the node logs every denied request
 
 const sleep = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
 
@@ -14,8 +14,9 @@ export class Follower {
     this.#running = null;
   }
 
-  // `read({ after, signal })` answers once there may be something behind the index `after`, with a new
-  // `index`. `tell` gets each answer, and says for how many milliseconds to rest then.
+  // `read({ after, signal })` blocks until the data may have changed since the index `after`, and returns a
+  // result with the new `index`. `tell` receives each result and may return the delay before the next query, in
+  // milliseconds.
   async start(read, after, tell) {
     this.stop();
     const { signal } = this.#running = new AbortController();

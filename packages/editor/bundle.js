@@ -1,4 +1,4 @@
-// Writes what the web page uses of other projects into kvnode/ui, with their licences: `make editor`.
+// Bundles the web UI's third-party libraries and their licences into kvnode/ui. Run it with `make editor`.
 
 import { build } from "esbuild";
 import { copyFile, readFile, writeFile } from "node:fs/promises";
@@ -13,11 +13,11 @@ const { metafile } = await build({
   format: "esm",
   target: "es2022",
   charset: "utf8",
-  legalComments: "none", // the licences are in a file of their own
+  legalComments: "none", // the licences are written to a separate file
   metafile: true,
 });
 
-// Names packages with their versions and licences; most share one.
+// Writes the packages' names and versions, grouped by licence text.
 async function writeLicences(path, packages) {
   const byLicence = new Map();
   for (const name of packages) {

@@ -1,7 +1,7 @@
-"""A headless Chromium that is driven as a person would: real clicks, typed text, questions answered.
+"""Drives a headless Chromium with real mouse clicks, keyboard input and dialog responses.
 
-It speaks the browser's DevTools protocol. It can reach 127.0.0.1 and nothing else; ``page.test`` is another
-name for that, which browsers do not trust without HTTPS.
+The driver uses the DevTools protocol. The browser can reach only 127.0.0.1. ``page.test`` is an alias
+for that address which the browser does not treat as a secure context.
 """
 
 from __future__ import annotations
@@ -31,47 +31,47 @@ _FLAGS = (
 
 
 class Tab:
-    """One page of the browser."""
+    """One browser tab."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
         self._sent = 0
         self._waiting: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self._reader = asyncio.create_task(self._read())
-        self._answers: set[asyncio.Task[Any]] = set()
-        self.questions: asyncio.Queue[str] = asyncio.Queue()
-        """What the page has asked, ``leave?`` for a tab that is to be closed or led elsewhere."""
-        self.yes = False
-        """How questions are answered."""
+        self._dialog_tasks: set[asyncio.Task[Any]] = set()
+        self.dialogs: asyncio.Queue[str] = asyncio.Queue()
+        """Messages of the dialogs that the page has opened; ``leave?`` stands for a beforeunload dialog."""
+        self.accepts_dialogs = False
+        """Whether dialogs are accepted or dismissed."""
         self.hosts: set[str] = set()
-        """Where its requests went."""
+        """The hosts that the page has sent requests to."""
         self.problems: list[str] = []
-        """Errors in the console: exceptions, and what the content policy has refused."""
+        """Uncaught exceptions, console errors and warnings, and Content Security Policy violations."""
 
     async def call(self, method: str, **parameters: Any) -> dict[str, Any]:
         self._sent += 1
         number = self._sent
-        answer = self._waiting[number] = asyncio.get_running_loop().create_future()
+        response = self._waiting[number] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": number, "method": method, "params": parameters})
         async with asyncio.timeout(WAIT_S):
-            return await answer
+            return await response
 
     async def _read(self) -> None:
         async for message in self._socket:
             event = json.loads(message.data)
             if "id" in event:
-                answer = self._waiting.pop(event["id"])
+                response = self._waiting.pop(event["id"])
                 if "error" in event:
-                    answer.set_exception(RuntimeError(event["error"]["message"]))
+                    response.set_exception(RuntimeError(event["error"]["message"]))
                 else:
-                    answer.set_result(event["result"])
+                    response.set_result(event["result"])
                 continue
             parameters = event["params"]
             match event["method"]:
                 case "Page.javascriptDialogOpening":
-                    self.questions.put_nowait(parameters["message"] or "leave?")
-                    answered = self.call("Page.handleJavaScriptDialog", accept=self.yes)
-                    self._answers.add(asyncio.create_task(answered))
+                    self.dialogs.put_nowait(parameters["message"] or "leave?")
+                    answered = self.call("Page.handleJavaScriptDialog", accept=self.accepts_dialogs)
+                    self._dialog_tasks.add(asyncio.create_task(answered))
                 case "Runtime.exceptionThrown":
                     self.problems.append(str(parameters["exceptionDetails"]))
                 case "Runtime.consoleAPICalled" if parameters["type"] in ("error", "warning"):
@@ -83,33 +83,33 @@ class Tab:
 
     async def run(self, script: str) -> Any:
         """Evaluate an expression in the page and return its value."""
-        answer = await self.call(
+        response = await self.call(
             "Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True
         )
-        assert "exceptionDetails" not in answer, answer["exceptionDetails"]
-        return answer["result"].get("value")
+        assert "exceptionDetails" not in response, response["exceptionDetails"]
+        return response["result"].get("value")
 
     async def until(self, script: str) -> None:
         """Wait until an expression is true."""
         try:
             async with asyncio.timeout(WAIT_S):
-                while not await self.run(f"Boolean({script})"):  # noqa: ASYNC110  # what changes is in the browser
+                while not await self.run(f"Boolean({script})"):  # noqa: ASYNC110  # the state is in the browser
                     await asyncio.sleep(0.05)
         except TimeoutError:
             shown = await self.run("document.body.innerText")
-            raise AssertionError(f"never true: {script}\n{shown}") from None
+            raise AssertionError(f"timed out waiting for: {script}\n{shown}") from None
 
-    async def question(self) -> str:
-        """Wait for the next question that the page asks."""
+    async def next_dialog(self) -> str:
+        """Wait for the next dialog and return its message."""
         async with asyncio.timeout(WAIT_S):
-            return await self.questions.get()
+            return await self.dialogs.get()
 
     async def open(self, url: str) -> None:
         await self.call("Page.navigate", url=url)
         await self.until("document.readyState === 'complete'")
 
     async def click(self, selector: str) -> None:
-        """Click in the middle of an element, which must be there to be hit."""
+        """Click the centre of an element, asserting that no other element covers it."""
         found = f"document.querySelector({json.dumps(selector)})"
         await self.until(f"{found}?.checkVisibility() && !{found}.disabled")
         await self.run(f"{found}.scrollIntoView({{ block: 'center', inline: 'nearest' }})")
@@ -122,13 +122,13 @@ class Tab:
             )
 
     async def type(self, selector: str, text: str) -> None:
-        """Replace what a field holds."""
+        """Replace the contents of a field by typing."""
         await self.click(selector)
         await self.run("document.activeElement.select()")
         await self.call("Input.insertText", text=text)
 
     async def paste(self, selector: str, text: str) -> None:
-        """Replace what a field holds by a text from the clipboard, which may have several lines."""
+        """Replace the contents of a field by pasting text, which may have several lines."""
         await self.click(selector)
         await self.run(f"navigator.clipboard.writeText({json.dumps(text)})")
         await self.run("document.activeElement.select()")
@@ -137,7 +137,7 @@ class Tab:
         )
 
     async def choose(self, selector: str, file: Path) -> None:
-        """Choose a file for an input, as its dialog would."""
+        """Select a file in a file input."""
         document = await self.call("DOM.getDocument")
         node = await self.call(
             "DOM.querySelector", nodeId=document["root"]["nodeId"], selector=selector
@@ -145,7 +145,7 @@ class Tab:
         await self.call("DOM.setFileInputFiles", files=[str(file)], **node)
 
     async def press(self, key: str, code: int = 0, text: str = "", modifiers: int = 0) -> None:
-        """Press a key; ``modifiers``: 2 is Ctrl."""
+        """Press and release a key. ``modifiers`` is a bit mask in which 2 is Ctrl."""
         shared = {"key": key, "windowsVirtualKeyCode": code, "modifiers": modifiers}
         await self.call("Input.dispatchKeyEvent", type="keyDown", text=text, **shared)
         await self.call("Input.dispatchKeyEvent", type="keyUp", **shared)
@@ -153,8 +153,8 @@ class Tab:
     async def enter(self) -> None:
         await self.press("Enter", 13, "\r")
 
-    async def look(self, width: int, height: int = 900, scheme: str = "light") -> None:
-        """Set the size of the screen and its colours."""
+    async def set_viewport(self, width: int, height: int = 900, scheme: str = "light") -> None:
+        """Set the viewport size and the colour scheme."""
         await self.call(
             "Emulation.setDeviceMetricsOverride",
             width=width, height=height, deviceScaleFactor=1, mobile=width < 600,
@@ -163,9 +163,9 @@ class Tab:
         await self.call("Emulation.setEmulatedMedia", features=features)
 
     async def picture(self) -> bytes:
-        """The whole page as a PNG file, to look at."""
-        answer = await self.call("Page.captureScreenshot", captureBeyondViewport=True)
-        return base64.b64decode(answer["data"])
+        """Return a PNG screenshot of the whole page."""
+        response = await self.call("Page.captureScreenshot", captureBeyondViewport=True)
+        return base64.b64decode(response["data"])
 
     async def close(self) -> None:
         self._reader.cancel()
@@ -181,8 +181,8 @@ class Browser:
 
     @asynccontextmanager
     async def tab(self) -> AsyncIterator[Tab]:
-        async with self._session.put(f"{self._url}/json/new?about:blank") as answer:
-            target = await answer.json()
+        async with self._session.put(f"{self._url}/json/new?about:blank") as response:
+            target = await response.json()
         address = target["webSocketDebuggerUrl"]
         tab = Tab(await self._session.ws_connect(address, max_msg_size=0))
         for domain in ("Page", "Runtime", "Log", "Network"):
@@ -196,7 +196,7 @@ class Browser:
 
 @asynccontextmanager
 async def chromium(directory: Path) -> AsyncIterator[Browser]:
-    """Start the browser with a profile of its own; end it afterwards, by process id."""
+    """Run Chromium with its profile in ``directory``, and terminate it on exit."""
     assert PROGRAM is not None
     root = ["--no-sandbox"] if os.getuid() == 0 else []
     command = [PROGRAM, *_FLAGS, *root, f"--user-data-dir={directory}", "about:blank"]

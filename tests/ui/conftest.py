@@ -1,4 +1,6 @@
-"""One node and one browser for all tests; a fresh tab and a folder of its own for each test."""
+"""Fixtures for the web UI tests, which share one node and one browser. Each test gets its own tab and
+key prefix.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from tests.ui.browser import PROGRAM, Browser, Tab, chromium
 
 @dataclass
 class Site:
-    """The page in a tab, and the node beside it, as another client sees it."""
+    """A browser tab for the web UI, and direct API access to the node behind it."""
 
     tab: Tab
     nodes: Cluster
@@ -27,34 +29,35 @@ class Site:
 
     async def put(self, key: str, value: str | bytes, query: str = "") -> str:
         address = f"{self.url}/v1/kv/{self.prefix}{key}?{query}"
-        async with self.nodes.session.put(address, data=value) as answer:
-            assert answer.status == 200, await answer.text()
-            return await answer.text()
+        async with self.nodes.session.put(address, data=value) as response:
+            assert response.status == 200, await response.text()
+            return await response.text()
 
     async def entry(self, key: str) -> dict[str, Any] | None:
-        async with self.nodes.session.get(f"{self.url}/v1/kv/{self.prefix}{key}?ttl") as answer:
-            return (await answer.json())[0] if answer.status == 200 else None
+        async with self.nodes.session.get(f"{self.url}/v1/kv/{self.prefix}{key}?ttl") as response:
+            return (await response.json())[0] if response.status == 200 else None
 
     async def value(self, key: str) -> str | None:
         return await self.nodes.get(self.nodes.nodes[0], self.prefix + key)
 
     async def open(self, key: str = "", base: str = "") -> None:
-        """Open the page at a key or a folder, and wait for it."""
+        """Open the UI at a key or folder, and wait until it has loaded."""
         await self.tab.open(f"{base or self.url}/ui/#/{self.prefix}{key}")
         shown = f"document.getElementById('form-title').textContent === '{self.prefix}{key}'"
         is_key = key and not key.endswith("/")
         await self.tab.until(shown if is_key else "document.querySelector('#keys a')")
 
-    async def says(self, text: str) -> None:
+    async def wait_for_text(self, text: str) -> None:
         await self.tab.until(f"document.body.innerText.includes({text!r})")
 
     async def save(self) -> None:
-        await self.tab.run("document.getElementById('toast').hidden = true")  # of the last save
+        # hide the previous save's toast
+        await self.tab.run("document.getElementById('toast').hidden = true")
         await self.tab.click("#save")
-        await self.says("Saved.")
+        await self.wait_for_text("Saved.")
 
     async def hold(self, condition: str) -> None:
-        """Hold the next request that meets a condition, until ``window.go`` is called."""
+        """Delay the next request that matches a JavaScript condition until ``window.go`` is called."""
         await self.tab.run(f"""(() => {{
           const send = window.fetch;
           let held = false;
@@ -82,7 +85,7 @@ async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clust
 @pytest_asyncio.fixture(loop_scope="session", scope="session")
 async def browser(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Browser]:
     if PROGRAM is None:
-        pytest.skip("chromium is not here; `make system-packages` installs it")
+        pytest.skip("chromium was not found; `make system-packages` installs it")
     async with chromium(tmp_path_factory.mktemp("chromium")) as made:
         yield made
 
@@ -92,7 +95,7 @@ async def site(
     browser: Browser, nodes: Cluster, request: pytest.FixtureRequest
 ) -> AsyncIterator[Site]:
     async with browser.tab() as tab:
-        await tab.look(1280)
+        await tab.set_viewport(1280)
         yield Site(tab, nodes, f"{request.node.originalname}/")
         assert tab.problems == []
         assert tab.hosts <= {"127.0.0.1", "page.test", ""}

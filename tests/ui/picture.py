@@ -1,4 +1,4 @@
-"""The picture of the web page for the README: ``python -m tests.ui.picture docs/page.png``."""
+"""Takes the README's screenshot of the web UI: ``python -m tests.ui.picture docs/page.png``."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ KEYS = {
 
 
 async def picture(tab: Tab, nodes: Cluster) -> bytes:
-    """Write a few keys, open one, and return the page as a PNG file."""
+    """Write a few keys, open one, and return a PNG screenshot."""
     url = nodes.nodes[0].url
     for key, value in KEYS.items():
-        async with nodes.session.put(f"{url}/v1/kv/{key}", data=value) as answer:
-            assert answer.status == 200, await answer.text()
-    await tab.look(1120, 720)
+        async with nodes.session.put(f"{url}/v1/kv/{key}", data=value) as response:
+            assert response.status == 200, await response.text()
+    await tab.set_viewport(1120, 720)
     await tab.open(f"{url}/ui/#/shop/config.json")
     await tab.until("document.body.innerText.includes('Valid JSON')")
     await tab.until(f"document.querySelectorAll('.card').length === {len(nodes.nodes)}")
@@ -44,7 +44,7 @@ async def picture(tab: Tab, nodes: Cluster) -> bytes:
 
 
 async def main() -> bytes:
-    """Start three nodes and a browser for it."""
+    """Start three nodes and a browser, and return the screenshot."""
     with tempfile.TemporaryDirectory() as made:
         directory = Path(made)
         (directory / "browser").mkdir()

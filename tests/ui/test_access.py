@@ -1,4 +1,4 @@
-"""The web page with access rules: it asks for a token, and shows what that may see."""
+"""With ACLs enabled, the web UI accepts a token and shows only the data that the token may read."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 
 
-async def test_a_token_is_used_for_the_tab_alone(browser: Browser, tmp_path: Path) -> None:
+async def test_token_applies_only_to_its_tab(browser: Browser, tmp_path: Path) -> None:
     flags = ["--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}"]
     async with cluster(tmp_path, 1, flags=flags) as made:
         await made.ready()
         url, shown = made.nodes[0].url, {"X-Consul-Token": MANAGEMENT}
-        async with made.session.put(f"{url}/v1/kv/a", data=b"hush", headers=shown) as answer:
-            assert answer.status == 200
+        async with made.session.put(f"{url}/v1/kv/a", data=b"hush", headers=shown) as response:
+            assert response.status == 200
         async with browser.tab() as tab:
             await tab.open(f"{url}/ui/")
-            await tab.until("document.body.innerText.includes('no key here that you may read')")
+            await tab.until("document.body.innerText.includes('No keys are visible')")
             await tab.click("a[href='#locks']")
-            await tab.until("document.body.innerText.includes('no session that you may see')")
+            await tab.until("document.body.innerText.includes('No sessions are visible')")
             await tab.open("about:blank")
             await tab.open(f"{url}/ui/#/a")
             await tab.until("document.body.innerText.includes('Permission denied')")
@@ -41,7 +41,7 @@ async def test_a_token_is_used_for_the_tab_alone(browser: Browser, tmp_path: Pat
             await tab.click("#rights summary")
             await tab.until("document.querySelector('#rights pre').innerText.includes('write')")
             await tab.click("#forget")
-            await tab.until("document.body.innerText.includes('Use a token')")
+            await tab.until("document.body.innerText.includes('Set token')")
         async with browser.tab() as other:
             await other.open(f"{url}/ui/#/a")
             await other.until("document.body.innerText.includes('Permission denied')")

@@ -1,4 +1,4 @@
-"""The web page in a real browser: small screens, the keyboard, no HTTPS, a proxy, a member that is away."""
+"""Browser tests of layout, keyboard navigation, plain HTTP, reverse proxies and unreachable members."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
 
 
 @pytest.mark.parametrize("width", [320, 390, 1280])
-async def test_everything_is_on_the_screen(site: Site, width: int) -> None:
+async def test_controls_fit_the_viewport(site: Site, width: int) -> None:
     await site.put("a-rather-long-name-that-some-program-made/" + "n" * 80, "one", "ttl=1h")
-    await site.tab.look(width)
+    await site.tab.set_viewport(width)
     await site.open("a-rather-long-name-that-some-program-made/" + "n" * 80)
     await site.tab.type("#value", "two")
     outside = await site.tab.run("""[...document.querySelectorAll('button, a, input, textarea')]
@@ -40,10 +40,10 @@ async def test_enter_in_the_filter_opens_the_only_match(site: Site) -> None:
         await site.tab.until(f"document.getElementById('value').value === '{opened}'")
     await site.tab.type("#filter", "app")
     await site.tab.enter()
-    await site.says("2 names match")
+    await site.wait_for_text("2 names match")
 
 
-async def test_the_list_follows_and_the_focus_stays(site: Site) -> None:
+async def test_list_updates_without_losing_focus(site: Site) -> None:
     await site.put("b", "one")
     await site.open()
     await site.tab.run("document.querySelector('#keys a').focus()")
@@ -52,12 +52,12 @@ async def test_the_list_follows_and_the_focus_stays(site: Site) -> None:
     assert await site.tab.run("document.activeElement.textContent") == "b"
 
 
-async def test_a_key_that_was_opened_by_its_address_is_in_sight(site: Site) -> None:
+async def test_key_opened_by_url_is_scrolled_into_view(site: Site) -> None:
     names = [f"{site.prefix}k{number:04}" for number in range(700)]
     for first in range(0, len(names), 100):
         operations = [{"KV": {"Verb": "set", "Key": name}} for name in names[first : first + 100]]
-        async with site.nodes.session.put(f"{site.url}/v1/txn", json=operations) as answer:
-            assert answer.status == 200
+        async with site.nodes.session.put(f"{site.url}/v1/txn", json=operations) as response:
+            assert response.status == 200
     await site.open("k0640")
     box = "getBoundingClientRect()"
     await site.tab.until(f"""(() => {{
@@ -67,7 +67,7 @@ async def test_a_key_that_was_opened_by_its_address_is_in_sight(site: Site) -> N
     }})()""")
 
 
-async def test_a_long_line_is_read_without_scrolling_aside(site: Site) -> None:
+async def test_long_line_is_wrapped(site: Site) -> None:
     await site.put("words", "word " * 1000)
     await site.open("words")
     scroller = "document.getElementById('value').shadowRoot.querySelector('.cm-scroller')"
@@ -75,7 +75,7 @@ async def test_a_long_line_is_read_without_scrolling_aside(site: Site) -> None:
     assert await site.tab.run(f"{scroller}.scrollWidth <= {scroller}.clientWidth")
 
 
-async def test_a_key_is_made_by_keyboard_alone(site: Site) -> None:
+async def test_key_can_be_created_with_the_keyboard(site: Site) -> None:
     await site.put("x", "one")
     await site.open()
     await site.tab.press("n", 78, "n")
@@ -87,11 +87,11 @@ async def test_a_key_is_made_by_keyboard_alone(site: Site) -> None:
         await site.tab.press("Tab", 9)
     await site.tab.call("Input.insertText", text="by hand")
     await site.tab.press("s", 83, modifiers=2)
-    await site.says("Saved.")
+    await site.wait_for_text("Saved.")
     assert await site.value("new") == "by hand"
 
 
-async def test_a_key_is_changed_by_keyboard_alone(site: Site) -> None:
+async def test_key_can_be_edited_with_the_keyboard(site: Site) -> None:
     for key in ("x", "y", "z"):
         await site.put(key, "one")
     await site.open()
@@ -103,11 +103,11 @@ async def test_a_key_is_changed_by_keyboard_alone(site: Site) -> None:
     await site.tab.press("e", 69, "e")
     await site.tab.call("Input.insertText", text="changed ")
     await site.tab.press("s", 83, modifiers=2)
-    await site.says("Saved.")
+    await site.wait_for_text("Saved.")
     assert "changed" in (await site.value("y") or "")
 
 
-async def test_the_editor_is_left_by_tab_and_searched(site: Site) -> None:
+async def test_editor_supports_search_and_does_not_trap_tab(site: Site) -> None:
     await site.put("x", "one two two")
     await site.open("x")
     await site.tab.press("e", 69, "e")
@@ -133,7 +133,7 @@ async def test_copying_works_without_https(site: Site, host: str) -> None:
     await site.open("x", site.url.replace("127.0.0.1", host))
     assert await site.tab.run("isSecureContext") == (host == "127.0.0.1")
     await site.tab.click("#copy")
-    await site.says("Copied.")
+    await site.wait_for_text("Copied.")
     await site.tab.type("#filter", "")
     await site.tab.call(
         "Input.dispatchKeyEvent", type="keyDown", key="v", modifiers=2, commands=["paste"]
@@ -141,39 +141,39 @@ async def test_copying_works_without_https(site: Site, host: str) -> None:
     assert await site.tab.run("document.getElementById('filter').value") == "copied text"
 
 
-async def test_an_empty_store_says_how_to_begin(site: Site) -> None:
-    async with site.nodes.session.delete(f"{site.url}/v1/kv/?recurse") as answer:
-        assert answer.status == 200
+async def test_empty_store_shows_how_to_create_a_key(site: Site) -> None:
+    async with site.nodes.session.delete(f"{site.url}/v1/kv/?recurse") as response:
+        assert response.status == 200
     await site.tab.open(f"{site.url}/ui/")
-    await site.says(f"curl -X PUT -d hello {site.url}/kv/greeting")
+    await site.wait_for_text(f"curl -X PUT -d hello {site.url}/kv/greeting")
     await site.put("x", "one")
-    await site.says("Choose a key to see its value.")
+    await site.wait_for_text("Select a key to see its value.")
 
 
-async def test_a_name_that_no_path_can_have_is_refused(site: Site) -> None:
-    """The browser would write another key."""
+async def test_key_with_a_dot_dot_segment_is_rejected(site: Site) -> None:
+    """The browser would normalize the path and write a different key."""
     await site.put("x", "one")
     await site.open()
     await site.tab.click("#create")
     await site.tab.type("#key", f"{site.prefix}../x")
     await site.tab.type("#value", "mine")
     await site.tab.click("#save")
-    await site.says("a path has no empty part")
+    await site.wait_for_text("a path segment cannot be empty")
     assert await site.typed() == "mine"
 
 
-async def test_the_page_works_below_a_path_of_a_proxy(site: Site) -> None:
+async def test_ui_works_behind_a_proxy_with_a_path_prefix(site: Site) -> None:
     async def forward(request: web.Request) -> web.Response:
         address = site.url + request.raw_path.removeprefix("/team/kv")
         async with site.nodes.session.request(
             request.method, address, data=await request.read()
-        ) as answer:
+        ) as response:
             kept = {
                 name: value
-                for name, value in answer.headers.items()
+                for name, value in response.headers.items()
                 if name.startswith(("X-", "Content-Security", "Content-Type"))
             }
-            return web.Response(status=answer.status, body=await answer.read(), headers=kept)
+            return web.Response(status=response.status, body=await response.read(), headers=kept)
 
     application = web.Application()
     application.router.add_route("*", "/team/kv/{rest:.*}", forward)
@@ -184,22 +184,23 @@ async def test_the_page_works_below_a_path_of_a_proxy(site: Site) -> None:
     try:
         await site.put("x", "one")
         await site.open("x", f"http://127.0.0.1:{port}/team/kv")
-        await site.says("healthy")
+        await site.wait_for_text("healthy")
         await site.tab.type("#value", "two")
         await site.save()
         assert await site.value("x") == "two"
-        await site.tab.open("about:blank")  # the page waits for changes
+        await site.tab.open("about:blank")  # ends the UI's blocking query
     finally:
         await runner.cleanup()
 
 
-async def test_members_that_do_not_answer(browser: Browser, tmp_path: Path) -> None:
-    """One has its name; without a majority the page offers what the node itself knows."""
+async def test_unreachable_member_is_named_and_quorum_loss_offers_stale_reads(
+    browser: Browser, tmp_path: Path
+) -> None:
     async with cluster(tmp_path, 3) as made, browser.tab() as tab:
         await made.ready()
         url = made.nodes[0].url
-        async with made.session.put(f"{url}/v1/kv/x", data=b"known") as answer:
-            assert answer.status == 200
+        async with made.session.put(f"{url}/v1/kv/x", data=b"known") as response:
+            assert response.status == 200
         made.nodes[2].kill()
         await tab.open(f"{url}/ui/")
         await tab.until("document.querySelector('.card.unreachable strong')")
@@ -221,4 +222,4 @@ async def test_members_that_do_not_answer(browser: Browser, tmp_path: Path) -> N
         await tab.open(f"{url}/ui/#/x")
         await tab.click("#stale-switch")
         await tab.until("document.getElementById('value').value === 'known'")
-        assert await tab.run("document.body.innerText.includes('It may be out of date.')")
+        assert await tab.run("document.body.innerText.includes('which may be stale.')")

@@ -1,4 +1,4 @@
-"""The web page in a real browser: sessions with their locks, services and nodes with their checks."""
+"""Browser tests of the locks view and the services view."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from tests.ui.picture import picture
 pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
 
 
-async def test_a_lock_is_released_and_a_session_ended(site: Site) -> None:
+async def test_lock_can_be_released_and_session_destroyed(site: Site) -> None:
     address = f"{site.url}/v1/session"
-    async with site.nodes.session.put(f"{address}/create", json={"Name": "deploy"}) as answer:
-        session = (await answer.json())["ID"]
+    async with site.nodes.session.put(f"{address}/create", json={"Name": "deploy"}) as response:
+        session = (await response.json())["ID"]
     for key in ("a", "b"):
         await site.put(key, "held", f"acquire={session}")
     await site.tab.open(f"{site.url}/ui/#locks")
-    site.tab.yes = True
+    site.tab.accepts_dialogs = True
     await site.tab.click(f"[aria-label='Release {site.prefix}a']")
-    await site.says("Released")
+    await site.wait_for_text("Released")
     free, held = await site.entry("a"), await site.entry("b")
     assert free is not None
     assert held is not None
     assert (free.get("Session"), held["Session"], await site.value("a")) == (None, session, "held")
-    await site.tab.click(f"[aria-label='End session {session}']")
-    await site.says("The session has ended.")
-    async with site.nodes.session.get(f"{address}/info/{session}") as answer:
-        assert await answer.json() == []
+    await site.tab.click(f"[aria-label='Destroy session {session}']")
+    await site.wait_for_text("Session destroyed.")
+    async with site.nodes.session.get(f"{address}/info/{session}") as response:
+        assert await response.json() == []
 
 
 async def test_services_and_nodes_show_their_health(site: Site) -> None:
@@ -37,13 +37,13 @@ async def test_services_and_nodes_show_their_health(site: Site) -> None:
             "Check": {"TTL": "10m", "Status": status},
         }  # fmt: skip
         address = f"{site.url}/v1/agent/service/register"
-        async with site.nodes.session.put(address, json=service) as answer:
-            assert answer.status == 200
+        async with site.nodes.session.put(address, json=service) as response:
+            assert response.status == 200
     await site.tab.open(f"{site.url}/ui/")
     await site.tab.click("a[href='#services']")
     await site.tab.until("document.querySelector('#nodes a')")
     await site.tab.type("#names-filter", "critical")
-    await site.says("Services (1 of 2)")
+    await site.wait_for_text("Services (1 of 2)")
     await site.tab.click("#services a[href='#services/shop']")
     await site.tab.until("document.querySelectorAll('#instances article').length === 2")
     shown = await site.tab.run("document.getElementById('instances').innerText")
@@ -51,8 +51,8 @@ async def test_services_and_nodes_show_their_health(site: Site) -> None:
     assert "1 critical" in shown
     assert "<b>" in shown
     await site.tab.click("#nodes a")
-    await site.says("Agent alive and reachable")
+    await site.wait_for_text("Agent alive and reachable")
 
 
-async def test_the_picture_of_the_readme_can_be_made(site: Site) -> None:
+async def test_readme_screenshot_can_be_taken(site: Site) -> None:
     assert (await picture(site.tab, site.nodes)).startswith(b"\x89PNG")
