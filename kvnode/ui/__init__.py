@@ -40,7 +40,7 @@ Invariants
 - Stored data is inserted as text, never as markup.
 - Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a
   concurrent change. Saving preserves the flags, the TTL, and a held lock with its LockIndex.
-- Unsaved edits are discarded only after a confirmation. All navigation changes the URL fragment, and ``route``
+- Unsaved edits are discarded only after a confirmation. Navigation changes the URL fragment, and ``route``
   prompts first. A concurrent change is displayed next to the edits.
 - URLs are relative, so the UI works behind a reverse proxy with a path prefix.
 - A value is edited as text only if its exact bytes can be reconstructed from the editor's content. Any other

@@ -34,7 +34,7 @@ let waiting = 0;
 let stale = false; // whether reads use ?stale, which the node serves from its local data
 
 // Awaits a response, and shows the waiting indicator if it is slow.
-async function shownWaiting(answer) {
+async function shownWaiting(response) {
   let seen = false;
   const timer = setTimeout(() => {
     seen = true;
@@ -42,7 +42,7 @@ async function shownWaiting(answer) {
     $("waiting").hidden = false;
   }, SLOW_MS);
   try {
-    return await answer;
+    return await response;
   } finally {
     clearTimeout(timer);
     if (seen) waiting -= 1;
@@ -81,34 +81,34 @@ export const withStale = (path) => (stale && path.startsWith("../v1/") && !/[?&]
 
 // Sends a request and returns the response. A `signal` marks a background request, which shows no waiting
 // indicator. Throws for any error status except 404; the error has a `status` if the node responded.
-export async function ask(method, path, { body, signal } = {}) {
-  let answer;
+export async function apiRequest(method, path, { body, signal } = {}) {
+  let response;
   try {
     const headers = secret() ? { "X-Consul-Token": secret() } : {};
     // Proves that a write is same-origin, also behind a plain HTTP proxy that rewrites the Host header.
     if (method !== "GET") headers["X-Kvnode-UI"] = "1";
     const sent = fetch(method === "GET" ? withStale(path) : path, { method, body, signal, headers, cache: "no-store" });
-    answer = await (signal ? sent : shownWaiting(sent));
+    response = await (signal ? sent : shownWaiting(sent));
   } catch (error) {
     if (signal?.aborted) throw error;
     const unknown = method === "GET" ? "" : " The change may or may not have been applied.";
     throw new Error("The node is unreachable." + unknown);
   }
-  const node = answer.headers.get("X-Kvnode-Node");
+  const node = response.headers.get("X-Kvnode-Node");
   if (node) $("node").textContent = `served by ${node}`;
-  if (answer.status === 403 || answer.headers.get("X-Consul-Default-ACL-Policy") === "deny") offerToken();
-  if (!answer.ok && answer.status !== 404) {
-    const reason = (await answer.text()).trim() || answer.headers.get("X-Kvnode-Reason");
+  if (response.status === 403 || response.headers.get("X-Consul-Default-ACL-Policy") === "deny") offerToken();
+  if (!response.ok && response.status !== 404) {
+    const reason = (await response.text()).trim() || response.headers.get("X-Kvnode-Reason");
     if (method === "GET" && reason === "No cluster leader") drawStale(true);
-    throw Object.assign(new Error(reason || `The node returned HTTP ${answer.status}.`), { status: answer.status });
+    throw Object.assign(new Error(reason || `The node returned HTTP ${response.status}.`), { status: response.status });
   }
-  if (method === "GET" && !stale && answer.headers.get("X-Consul-KnownLeader") === "true") drawStale(false);
-  return answer;
+  if (method === "GET" && !stale && response.headers.get("X-Consul-KnownLeader") === "true") drawStale(false);
+  return response;
 }
 
-export async function askJson(path) {
-  const answer = await ask("GET", path);
-  if (answer.ok) return answer.json();
+export async function getJson(path) {
+  const response = await apiRequest("GET", path);
+  if (response.ok) return response.json();
   throw new Error("The node does not support this request. It may be running an older version.");
 }
 
@@ -136,10 +136,10 @@ function asEntry(found, flags) {
 // for less than a minute, the timeout of most proxies.
 export async function readKey(key, { after, signal } = {}) {
   const query = after ? `?ttl&wait=50s&index=${after}` : "?ttl";
-  const answer = await ask("GET", keyPath(key) + query, { signal });
-  const index = Number(answer.headers.get("X-Consul-Index"));
-  if (answer.status === 404) return { index, entry: null };
-  const json = await answer.text();
+  const response = await apiRequest("GET", keyPath(key) + query, { signal });
+  const index = Number(response.headers.get("X-Consul-Index"));
+  if (response.status === 404) return { index, entry: null };
+  const json = await response.text();
   return { index, entry: asEntry(JSON.parse(json)[0], exactFlags(json)[0]) };
 }
 
@@ -147,10 +147,10 @@ export async function readKey(key, { after, signal } = {}) {
 // value for the following page, or null on the last page.
 export async function readPage(prefix, { after = "", limit, names = false }) {
   const query = `?${names ? "keys" : "recurse&ttl"}&limit=${limit}${after && `&after=${after}`}`;
-  const answer = await ask("GET", keyPath(prefix) + query);
-  const next = answer.headers.get("X-Kvnode-Next-After");
-  if (answer.status === 404) return { found: [], next: null };
-  const json = await answer.text();
+  const response = await apiRequest("GET", keyPath(prefix) + query);
+  const next = response.headers.get("X-Kvnode-Next-After");
+  if (response.status === 404) return { found: [], next: null };
+  const json = await response.text();
   const found = JSON.parse(json);
   if (names) return { found, next };
   const flags = exactFlags(json);
@@ -166,11 +166,11 @@ export async function writeKey(key, entry, content) {
     query.set("if-index", entry.index);
   } else query.set("cas", entry.index);
   if (entry.ttl) query.set("ttl", entry.ttl);
-  const answer = await ask("PUT", `${keyPath(key)}?${query}`, { body: new Blob([asBytes(content)]) });
-  return (await answer.text()).trim() === "true" ? Number(answer.headers.get("X-Kvnode-Index")) : 0;
+  const response = await apiRequest("PUT", `${keyPath(key)}?${query}`, { body: new Blob([asBytes(content)]) });
+  return (await response.text()).trim() === "true" ? Number(response.headers.get("X-Kvnode-Index")) : 0;
 }
 
 export async function deleteKey(key, entry) {
-  const answer = await ask("DELETE", `${keyPath(key)}?cas=${entry.index}`);
-  return (await answer.text()).trim() === "true";
+  const response = await apiRequest("DELETE", `${keyPath(key)}?cas=${entry.index}`);
+  return (await response.text()).trim() === "true";
 }

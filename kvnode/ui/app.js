@@ -4,22 +4,22 @@
 import { startAccess } from "./token.js";
 import { closeKey, mayLeave, newKey, openKey, openedKey, refreshKey, startEditor } from "./editor.js";
 import { startFolder } from "./folder.js";
-import { followKeys, isFound, listedPrefix, loadKeys, markKey, placeOf, revealKey, startKeys } from "./keys.js";
+import { watchKeys, isFound, listedPrefix, loadKeys, markKey, keyHashOf, revealKey, startKeys } from "./keys.js";
 import { loadMembers } from "./members.js";
-import { ask, hashOf, startStale } from "./api.js";
-import { loadRegistry, startRegistry } from "./catalog.js";
+import { apiRequest, hashOf, startStale } from "./api.js";
+import { loadCatalog, startCatalog } from "./catalog.js";
 import { $, toast } from "./dom.js";
 import { startSearch } from "./search.js";
 import { loadSessions } from "./sessions.js";
 import { drawTimes } from "./timestamps.js";
 import { startUndo } from "./undo.js";
 
-const LOOK_EVERY_MS = 5000;
-const REFUSED_REST = 12; // polls to skip after a 403, because the node logs every denied request
+const POLL_INTERVAL_MS = 5000;
+const DENIED_SKIPS = 12; // polls to skip after a 403, because the node logs every denied request
 
 let place = null; // the URL fragment of the current view
 let level = ""; // the prefix of the listed folder
-let rests = new WeakMap(); // the number of polls still to skip, per load function
+let skips = new WeakMap(); // the number of polls still to skip, per load function
 let load = null; // loads the locks or services view; null in the keys view
 
 function decoded(text) {
@@ -68,19 +68,19 @@ async function route() {
   showView(kind === "nodes" ? "services" : kind ?? "keys");
   load = null;
   if (kind === "locks") load = loadSessions;
-  else if (kind) load = () => loadRegistry(kind, decoded(name ?? ""));
+  else if (kind) load = () => loadCatalog(kind, decoded(name ?? ""));
   if (!load) {
     await showKeys(place);
     return;
   }
   closeKey();
-  followKeys();
+  watchKeys();
   await load();
 }
 
 // Updates the URL and the key list after a save or a delete, without reloading the editor.
 function placed(key) {
-  history.replaceState(null, "", key === null ? hashOf(level) : placeOf(key));
+  history.replaceState(null, "", key === null ? hashOf(level) : keyHashOf(key));
   place = location.hash;
   if (key !== null && !isFound(key)) level = key.slice(0, key.lastIndexOf("/") + 1);
   markKey(key);
@@ -120,14 +120,14 @@ function onKey(event) {
   }
 }
 
-async function look(read) {
-  const rest = rests.get(read) ?? 0;
-  if (rest) rests.set(read, rest - 1);
-  else if ((await read())?.status === 403) rests.set(read, REFUSED_REST);
+async function poll(read) {
+  const rest = skips.get(read) ?? 0;
+  if (rest) skips.set(read, rest - 1);
+  else if ((await read())?.status === 403) skips.set(read, DENIED_SKIPS);
 }
 
-function showAnew() {
-  rests = new WeakMap();
+function reloadView() {
+  skips = new WeakMap();
   loadMembers();
   if (mayLeave()) {
     place = null;
@@ -151,10 +151,10 @@ window.addEventListener("hashchange", route);
 window.addEventListener("keydown", onKey);
 
 $("first-command").textContent = `curl -X PUT -d hello ${new URL("../kv/greeting", location)}`;
-startAccess(ask, showAnew);
-startStale(showAnew, showMissing);
+startAccess(apiRequest, reloadView);
+startStale(reloadView, showMissing);
 startKeys();
-startRegistry();
+startCatalog();
 startSearch();
 startUndo();
 startFolder(listedPrefix, showFolder);
@@ -162,11 +162,11 @@ startEditor(placed);
 loadMembers();
 route();
 
-let looking = false; // prevents overlapping polls when the node is slow
+let polling = false; // prevents overlapping polls when the node is slow
 setInterval(async () => {
-  if (document.hidden || looking) return;
-  looking = true;
-  await Promise.allSettled([loadMembers, load].filter(Boolean).map(look));
+  if (document.hidden || polling) return;
+  polling = true;
+  await Promise.allSettled([loadMembers, load].filter(Boolean).map(poll));
   await drawTimes();
-  looking = false;
-}, LOOK_EVERY_MS);
+  polling = false;
+}, POLL_INTERVAL_MS);

@@ -1,6 +1,6 @@
 // The services view: services and nodes with their health, and the instances and checks of the selected one.
 
-import { askJson } from "./api.js";
+import { getJson } from "./api.js";
 import { $, make, redraw } from "./dom.js";
 import { timeOf } from "./timestamps.js";
 
@@ -40,15 +40,15 @@ const instance = (title, place, tags, checks) => make("article", { className: "r
   make("ul", { className: "checks" }, ...checks.map(checkRow)));
 
 async function instancesOf(service) {
-  const found = await askJson(`../v1/health/service/${encodeURIComponent(service)}`);
+  const found = await getJson(`../v1/health/service/${encodeURIComponent(service)}`);
   return found.map(({ Node, Service, Checks }) => instance(
     Service.ID, `${Service.Address || Node.Address}:${Service.Port} on ${Node.Node}`, Service.Tags ?? [], Checks));
 }
 
 async function servicesOn(node) {
   const [found, checks] = await Promise.all([
-    askJson(`../v1/catalog/node-services/${encodeURIComponent(node)}`),
-    askJson(`../v1/health/node/${encodeURIComponent(node)}`),
+    getJson(`../v1/catalog/node-services/${encodeURIComponent(node)}`),
+    getJson(`../v1/health/node/${encodeURIComponent(node)}`),
   ]);
   if (!found?.Node) return [];
   const own = instance(node, found.Node.Address, [], checks.filter(({ ServiceID }) => !ServiceID));
@@ -61,7 +61,7 @@ async function checksOfServices(checks) {
   const found = Map.groupBy(checks.filter(({ ServiceName }) => ServiceName), ({ ServiceName }) => ServiceName);
   const failing = Map.groupBy(checks.filter(({ ServiceName, Status }) => !ServiceName && Status !== "passing"), ({ Node }) => Node);
   await Promise.all([...failing].map(async ([node, its]) => {
-    const services = (await askJson(`../v1/catalog/node-services/${encodeURIComponent(node)}`))?.Services ?? [];
+    const services = (await getJson(`../v1/catalog/node-services/${encodeURIComponent(node)}`))?.Services ?? [];
     for (const { Service } of services) found.set(Service, [...found.get(Service) ?? [], ...its]);
   }));
   return found;
@@ -82,13 +82,13 @@ function drawNames() {
 
 // `kind` is "services" or "nodes". `name` is the selected service or node, or empty. Returns the error, or
 // null.
-export async function loadRegistry(kind, name) {
+export async function loadCatalog(kind, name) {
   const mine = wanted = namePath(kind, name);
   try {
     const [services, nodes, checks, details] = await Promise.all([
-      askJson("../v1/catalog/services"),
-      askJson("../v1/catalog/nodes"),
-      askJson("../v1/health/state/any"),
+      getJson("../v1/catalog/services"),
+      getJson("../v1/catalog/nodes"),
+      getJson("../v1/health/state/any"),
       !name ? [] : kind === "services" ? instancesOf(name) : servicesOn(name),
     ]);
     const [ofService, ofNode] = [await checksOfServices(checks), Map.groupBy(checks, ({ Node }) => Node)];
@@ -109,4 +109,4 @@ export async function loadRegistry(kind, name) {
   return null;
 }
 
-export const startRegistry = () => $("names-filter").addEventListener("input", drawNames);
+export const startCatalog = () => $("names-filter").addEventListener("input", drawNames);

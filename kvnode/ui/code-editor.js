@@ -27,7 +27,7 @@ const COLOURS = HighlightStyle.define([
   { tag: tags.comment, color: "var(--quiet)" },
 ]);
 
-const LOOKS = EditorView.theme({
+const THEME = EditorView.theme({
   "&": { position: "absolute !important", inset: 0, color: "var(--text)" }, // otherwise the page grows with the text
   "&.cm-focused": { outline: "none" }, // the host element has the outline
   ".cm-scroller": { font: "13px/1.5 var(--mono)", overflow: "auto" },
@@ -51,12 +51,12 @@ const LOOKS = EditorView.theme({
 
 // --- syntax error marker ------------------------------------------------------------------------------
 
-const showMistake = StateEffect.define();
+const showSyntaxError = StateEffect.define();
 
 const mistake = StateField.define({
   create: () => Decoration.none,
   update(shown, { effects, docChanged }) {
-    const said = effects.find((effect) => effect.is(showMistake));
+    const said = effects.find((effect) => effect.is(showSyntaxError));
     return said ? said.value : docChanged ? Decoration.none : shown;
   },
   provide: (field) => EditorView.decorations.from(field),
@@ -101,7 +101,7 @@ class CodeEditor extends HTMLElement {
         history(), highlightSpecialChars(), bracketMatching(), search({ top: true }), mistake,
         // Tab is deliberately unbound, so it moves the focus to the next field.
         keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap]),
-        syntaxHighlighting(COLOURS), LOOKS,
+        syntaxHighlighting(COLOURS), THEME,
         EditorView.contentAttributes.of({ "aria-label": "Value" }),
         EditorView.updateListener.of(({ docChanged, transactions }) => {
           const isTyped = transactions.some((transaction) => transaction.annotation(Transaction.userEvent));
@@ -155,7 +155,7 @@ class CodeEditor extends HTMLElement {
   }
 
   // Returns the offset of the first syntax error, or null.
-  findMistake() {
+  findSyntaxError() {
     let found = null;
     ensureSyntaxTree(this.#view.state, this.#view.state.doc.length, PARSE_MS)?.iterate({
       enter: ({ type, from }) => {
@@ -167,12 +167,12 @@ class CodeEditor extends HTMLElement {
   }
 
   // Underlines a syntax error from offset `at` to the end of its line, and returns the 1-based line number.
-  markMistake(at) {
+  markSyntaxError(at) {
     const { doc } = this.#view.state;
     const line = doc.lineAt(Math.min(at, doc.length));
     const from = Math.max(line.from, Math.min(at, line.to - 1));
     const marks = from < line.to ? Decoration.set(Decoration.mark({ class: "cm-mistake" }).range(from, line.to)) : Decoration.none;
-    this.#view.dispatch({ effects: showMistake.of(marks) });
+    this.#view.dispatch({ effects: showSyntaxError.of(marks) });
     return line.number;
   }
 }
@@ -197,7 +197,7 @@ async function problemIn(text, language) {
     return null;
   } catch (error) {
     if (error.mark) return { reason: error.reason, at: error.mark.position };
-    const at = language === "json" ? $("value").findMistake() : null;
+    const at = language === "json" ? $("value").findSyntaxError() : null;
     // Strip the excerpt or position that each browser appends in its own format.
     return { reason: at === null ? error.message : error.message.split(/, (?="|\.\.\.)| at (?=position|line)/)[0], at };
   }
@@ -207,7 +207,7 @@ let timer;
 async function check(text, language) {
   const problem = await problemIn(text, language);
   if (text !== $("value").value) return; // the text has changed since
-  const place = problem && problem.at !== null ? `line ${$("value").markMistake(problem.at)}: ` : "";
+  const place = problem && problem.at !== null ? `line ${$("value").markSyntaxError(problem.at)}: ` : "";
   $("check").className = problem ? "check bad" : "check good";
   $("check").textContent = problem ? `Invalid ${language.toUpperCase()}: ${place}${problem.reason}` : `Valid ${language.toUpperCase()}`;
 }

@@ -1,6 +1,6 @@
 // Finds recently deleted keys in the change feed.
 
-import { ask, keyPath } from "./api.js";
+import { apiRequest, keyPath } from "./api.js";
 
 const LOOK_BACK = 10_000; // in Raft indexes
 
@@ -8,8 +8,8 @@ const LOOK_BACK = 10_000; // in Raft indexes
 async function* eventsUpToNow(prefix, query = "") {
   const end = new AbortController();
   const path = keyPath(prefix).replace("/v1/kv/", "/v1/watch/");
-  const answer = await ask("GET", path + query, { signal: end.signal });
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  const response = await apiRequest("GET", path + query, { signal: end.signal });
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   try {
     let text = "";
     for (let part = await reader.read(); !part.done; part = await reader.read()) {
@@ -29,7 +29,7 @@ async function* eventsUpToNow(prefix, query = "") {
 
 // Returns the keys under a prefix that were recently deleted and not recreated, newest first.
 export async function readDeleted(prefix) {
-  const { headers } = await ask("GET", `${keyPath(prefix)}?keys&limit=1`);
+  const { headers } = await apiRequest("GET", `${keyPath(prefix)}?keys&limit=1`);
   let since = Number(headers.get("X-Consul-Index")) - LOOK_BACK;
   for await (const { kind, Oldest: oldest } of eventsUpToNow(prefix)) {
     if (kind === "ready") since = Math.max(since, oldest);

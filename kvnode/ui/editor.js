@@ -2,10 +2,10 @@
 // the user's consent: a concurrent change is displayed next to them.
 
 import { secret } from "./token.js";
-import { Follower } from "./watch.js";
-import { placeOf } from "./keys.js";
-import { ask, deleteKey, keyPath, readKey, withStale, writeKey } from "./api.js";
-import { loadPast, readPast } from "./history.js";
+import { Watcher } from "./watch.js";
+import { keyHashOf } from "./keys.js";
+import { apiRequest, deleteKey, keyPath, readKey, withStale, writeKey } from "./api.js";
+import { loadHistory, readHistory } from "./history.js";
 import { $, counted, make, saveFile, toast } from "./dom.js";
 import { asBytes } from "./encoding.js";
 import { timeOf } from "./timestamps.js";
@@ -20,9 +20,9 @@ let theirs; // the concurrently changed entry; null if it was deleted, undefined
 let shown = null; // the key whose text the editor holds
 let saving = false;
 let suggested = ""; // the prefilled name of a new key
-let tellPlace = () => {}; // called with the open key after a save or a delete
+let onKeyChanged = () => {}; // called with the open key after a save or a delete
 
-const follower = new Follower();
+const watcher = new Watcher();
 
 export const openedKey = () => key;
 const isDirty = () => key !== null && !$("form").inert
@@ -36,7 +36,7 @@ export const mayLeave = () => !isDirty()
 const fact = (name, ...values) => make("div", {}, make("dt", { textContent: name }), make("dd", {}, ...values));
 const briefly = (duration) => duration.replace(/(?<=[a-z])0[ms]/g, ""); // shortens 15m0s to 15m
 
-function drawFacts() {
+function drawMetadata() {
   $("facts").hidden = key === "";
   $("facts").replaceChildren(...(base.index ? [
     ...(base.index > base.created ? [fact("modified", base.index, timeOf(base.index))] : []),
@@ -55,7 +55,7 @@ function drawButtons() {
   $("save").disabled = saving || (key !== "" && base.index !== 0 && !dirty);
 }
 
-function drawNews(text = "") {
+function drawNotice(text = "") {
   const offered = theirs !== undefined;
   $("news").hidden = !offered && !text;
   $("news-choice").hidden = !offered;
@@ -81,9 +81,9 @@ function draw() {
   $("download").hidden = $("delete").hidden = base.index === 0;
   if (base.index) $("download").href = withStale(`${keyPath(key)}?raw`);
   $("past").hidden = creating;
-  drawFacts();
-  drawNews();
-  drawPast();
+  drawMetadata();
+  drawNotice();
+  drawHistory();
   drawValue();
 }
 
@@ -94,41 +94,41 @@ function show(name, entry) {
   draw();
 }
 
-function drawPast() {
+function drawHistory() {
   if (!key || !$("past").open) return;
-  loadPast(key, replaceValue);
+  loadHistory(key, replaceValue);
 }
 
 // --- reading -------------------------------------------------------------------------------------
 
 // Applies the latest state of the open key (null if deleted) without discarding unsaved edits.
-function learn(entry) {
+function applyUpdate(entry) {
   if (saving || !key || $("form").inert) return;
   if ((entry?.index ?? 0) === base.index) {
     if (!entry || entry.ttl === base.ttl) return;
     base = { ...base, ttl: entry.ttl }; // a TTL renewal does not change the index
-    drawFacts();
+    drawMetadata();
   } else if (entry && (!isDirty() || isSameValue(typedValue(), entry))) {
     show(key, entry);
     const time = new Date().toLocaleTimeString();
-    drawNews(`Another client changed this key (${time}, index ${entry.index}). The new value is shown.`);
+    drawNotice(`Another client changed this key (${time}, index ${entry.index}). The new value is shown.`);
   } else {
     theirs = entry;
-    drawNews();
+    drawNotice();
   }
 }
 
 function watch() {
   const name = key;
-  if (!name || document.hidden || $("form").inert) follower.stop();
-  else follower.start((options) => readKey(name, options), base.index, ({ entry }) => learn(entry));
+  if (!name || document.hidden || $("form").inert) watcher.stop();
+  else watcher.start((options) => readKey(name, options), base.index, ({ entry }) => applyUpdate(entry));
 }
 
 export async function refreshKey() {
   const name = key;
   if (!name) return;
   const { entry } = await readKey(name);
-  if (key === name) learn(entry); // unless another key has been opened since
+  if (key === name) applyUpdate(entry); // unless another key has been opened since
 }
 
 export function closeKey() {
@@ -140,18 +140,18 @@ export function closeKey() {
 // Shows the last value of a deleted key. Returns false if the history has none and the key is still the open
 // one.
 async function showDeleted(name) {
-  const { revisions } = await readPast(name, 2); // the newest revision is the delete
+  const { revisions } = await readHistory(name, 2); // the newest revision is the delete
   const { content } = revisions.find((revision) => revision.content) ?? {};
   if (!content || key !== name) return key !== name;
   show(name, { ...BLANK, ...content });
   const how = revisions[0].by === "expire" ? "This key expired" : "This key was deleted";
-  drawNews(`${how} at index ${revisions[0].index}. Its last value is shown. Save it to restore the key without a TTL.`);
+  drawNotice(`${how} at index ${revisions[0].index}. Its last value is shown. Save it to restore the key without a TTL.`);
   watch();
   return true;
 }
 
 export async function openKey(name) {
-  follower.stop();
+  watcher.stop();
   $("form").inert = true; // input during loading would be lost
   key = name;
   let entry;
@@ -174,7 +174,7 @@ export async function openKey(name) {
 }
 
 export function newKey(prefix) {
-  follower.stop();
+  watcher.stop();
   show("", { ...BLANK });
   $("key").value = suggested = prefix;
   drawValue();
@@ -225,7 +225,7 @@ async function save() {
     watch();
     toast("Saved.");
     forgetUndo(name);
-    tellPlace(key);
+    onKeyChanged(key);
     return;
   }
   if (isOpen) toast(problem, true);
@@ -240,15 +240,15 @@ async function remove() {
   const [name, entry, text] = [key, base, typedValue()];
   try {
     const deleted = await deleteKey(name, entry);
-    const showAgain = () => { if (!isDirty()) location.hash = placeOf(name); };
+    const showAgain = () => { if (!isDirty()) location.hash = keyHashOf(name); };
     if (deleted) offerUndo(`Deleted ${name}.`, name, [{ ...entry, name }], showAgain);
     else toast(`Not deleted: another client changed ${name}.`, true);
     if (key !== name) return; // another key has been opened since
     if (!deleted) await refreshKey();
     else if (isSameValue(typedValue(), text)) {
       closeKey();
-      tellPlace(null);
-    } else learn(null); // keep edits made during the delete
+      onKeyChanged(null);
+    } else applyUpdate(null); // keep edits made during the delete
   } catch (error) {
     toast(error.message, true);
   }
@@ -262,7 +262,7 @@ function takeTheirs() {
     return;
   }
   closeKey();
-  tellPlace(null);
+  onKeyChanged(null);
 }
 
 function keepMine() {
@@ -278,16 +278,16 @@ async function download(event) {
   event.preventDefault();
   const name = key;
   try {
-    const answer = await ask("GET", $("download").href);
-    if (!answer.ok) throw new Error(`The key ${name} no longer exists.`);
-    saveFile(await answer.blob(), name.split("/").pop());
+    const response = await apiRequest("GET", $("download").href);
+    if (!response.ok) throw new Error(`The key ${name} no longer exists.`);
+    saveFile(await response.blob(), name.split("/").pop());
   } catch (error) {
     toast(error.message, true);
   }
 }
 
 export function startEditor(whenPlaced) {
-  tellPlace = whenPlaced;
+  onKeyChanged = whenPlaced;
   startValue({ openedKey, isDirty, drawButtons });
   $("form").addEventListener("submit", (event) => { event.preventDefault(); save(); });
   $("form").addEventListener("input", drawValue);
@@ -296,7 +296,7 @@ export function startEditor(whenPlaced) {
   $("take").addEventListener("click", takeTheirs);
   $("keep").addEventListener("click", keepMine);
   $("reset").addEventListener("click", () => (key === "" ? newKey(suggested) : openKey(key)));
-  $("past").addEventListener("toggle", drawPast);
+  $("past").addEventListener("toggle", drawHistory);
   document.addEventListener("visibilitychange", watch);
   window.addEventListener("beforeunload", (event) => { if (isDirty()) event.preventDefault(); });
 }

@@ -1,7 +1,7 @@
 // Exports, copies, moves and deletes all keys under a prefix. Copy, move and delete first show the number of
 // keys.
 
-import { ask, askJson, canBeWritten, keyPath, readPage } from "./api.js";
+import { apiRequest, getJson, canBeWritten, keyPath, readPage } from "./api.js";
 import { $, counted, saveFile, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
 import { offerUndo } from "./undo.js";
@@ -15,7 +15,7 @@ const WORDS = { delete: "Delete", copy: "Copy", move: "Move" };
 let task = null; // the latest operation: `action` (a key of WORDS), `prefix`, and the `count` shown to the user
 let whenDone = () => {}; // called with the prefix to navigate to
 
-const countKeys = (prefix) => askJson(`${keyPath(prefix)}?keys&count`);
+const countKeys = (prefix) => getJson(`${keyPath(prefix)}?keys&count`);
 
 async function* pagesOf(prefix) {
   for (let after = ""; after !== null;) {
@@ -103,15 +103,15 @@ async function deleteAll(mine) {
     entries?.every(({ name }) => canBeWritten(name)) === false ? "Undo cannot restore some keys because of their names." : "",
   ].filter(Boolean);
   if (notes.length && !confirm(`${notes.join(" ")} Delete ${prefix} now?`)) return;
-  const tell = (text) => (entries ? offerUndo(text, prefix, entries, () => whenDone(prefix)) : toast(text));
+  const notify = (text) => (entries ? offerUndo(text, prefix, entries, () => whenDone(prefix)) : toast(text));
   try {
-    await ask("DELETE", `${keyPath(prefix)}?recurse`);
+    await apiRequest("DELETE", `${keyPath(prefix)}?recurse`);
   } catch (error) {
     const isKnown = error.status < 500; // otherwise the outcome is unknown; Undo is safe, as it skips existing keys
-    if (!isKnown) tell(`The keys under ${prefix} may or may not have been deleted.`);
+    if (!isKnown) notify(`The keys under ${prefix} may or may not have been deleted.`);
     throw error;
   }
-  tell(`Deleted ${counted(count, "key")} under ${prefix}.`);
+  notify(`Deleted ${counted(count, "key")} under ${prefix}.`);
   if (isShown(mine)) whenDone(prefix.slice(0, prefix.lastIndexOf("/", prefix.length - 2) + 1));
 }
 
@@ -123,9 +123,9 @@ async function transfer(mine) {
   if (target === "/" || target === prefix) throw new Error("Choose a destination other than the source folder or the root.");
   const query = new URLSearchParams({ [action]: prefix, recurse: "" });
   if ($("overwrite").checked) query.set("overwrite", "");
-  const answer = await ask("PUT", `${keyPath(target)}?${query}`);
-  if (answer.status === 404) throw new Error("The source folder no longer contains any keys.");
-  const done = Number(answer.headers.get("X-Kvnode-Count"));
+  const response = await apiRequest("PUT", `${keyPath(target)}?${query}`);
+  if (response.status === 404) throw new Error("The source folder no longer contains any keys.");
+  const done = Number(response.headers.get("X-Kvnode-Count"));
   toast(`${action === "copy" ? "Copied" : "Moved"} ${counted(done, "key")} to ${target}.`);
   if (isShown(mine)) whenDone(target);
 }

@@ -1,14 +1,14 @@
 // The history of a key: its latest revisions, each of which can be loaded into the editor.
 
-import { ask, exactFlags, keyPath } from "./api.js";
+import { apiRequest, exactFlags, keyPath } from "./api.js";
 import { $, button, counted, make } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
 import { timeOf } from "./timestamps.js";
 
 // Returns a key's revisions, newest first. `content` is null for a delete.
-export async function readPast(key, limit) {
-  const answer = await ask("GET", `${keyPath(key)}?history&limit=${limit}`);
-  const json = answer.status === 404 ? "[]" : await answer.text();
+export async function readHistory(key, limit) {
+  const response = await apiRequest("GET", `${keyPath(key)}?history&limit=${limit}`);
+  const json = response.status === 404 ? "[]" : await response.text();
   const flags = exactFlags(json);
   const revisions = JSON.parse(json).map(({ Index: index, By: by, Entry: entry }) => ({
     index,
@@ -17,8 +17,8 @@ export async function readPast(key, limit) {
   }));
   return {
     revisions,
-    more: answer.headers.has("X-Kvnode-More"),
-    oldest: answer.headers.get("X-Kvnode-Oldest-Index"),
+    more: response.headers.has("X-Kvnode-More"),
+    oldest: response.headers.get("X-Kvnode-Oldest-Index"),
   };
 }
 
@@ -33,14 +33,14 @@ function revisionRow({ index, by, content }, use) {
 }
 
 // Shows a key's history. `use` is called with the content of the revision that the user selects.
-export async function loadPast(key, use) {
+export async function loadHistory(key, use) {
   if ($("past").dataset.key !== key) { // the list still shows another key
     $("revisions").replaceChildren();
     $("past-note").textContent = "";
   }
   $("past").dataset.key = key;
   try {
-    const { revisions, more, oldest } = await readPast(key, 50);
+    const { revisions, more, oldest } = await readHistory(key, 50);
     if ($("past").dataset.key !== key) return; // another key has been opened since
     $("revisions").replaceChildren(...revisions.map((revision) => revisionRow(revision, use)));
     $("past-note").textContent = more ? "Older revisions are not shown."

@@ -1,27 +1,27 @@
 // The left-hand list, which shows the keys and subfolders of one folder, or search results.
 
 import { isLimited } from "./token.js";
-import { Follower } from "./watch.js";
-import { ask, hashOf, keyPath } from "./api.js";
+import { Watcher } from "./watch.js";
+import { apiRequest, hashOf, keyPath } from "./api.js";
 import { $, make, redraw, toast } from "./dom.js";
 
 const PAGE_KEYS = 500; // names rendered initially and per "Show more"
 const NAMES_MAX = 20_000; // names fetched per folder
-const LONG_LIST_REST_MS = 10_000;
+const LONG_LIST_DELAY_MS = 10_000;
 
-const follower = new Follower();
+const watcher = new Watcher();
 let prefix = null; // the listed folder: empty, or ending with a slash
 let index = 0; // the index of the response that `names` came from; 0 before the first response
 let names = []; // the keys and subfolders of the folder
-let isCut = false; // whether `names` was truncated at NAMES_MAX
+let isTruncated = false; // whether `names` was truncated at NAMES_MAX
 let found = null; // search results (`names` and a `note`) that replace the list; see `search.js`
 let shown = PAGE_KEYS;
 let current = null; // the open key
 
 // Returns the URL fragment of a key. `?key` distinguishes a key that ends with a slash from the folder.
-export const placeOf = (key) => hashOf(key) + (key.endsWith("/") ? "?key" : "");
+export const keyHashOf = (key) => hashOf(key) + (key.endsWith("/") ? "?key" : "");
 const isFolder = (name) => name.endsWith("/") && name !== prefix && found === null;
-export const linkOf = (name) => (isFolder(name) ? hashOf(name) : placeOf(name));
+export const linkOf = (name) => (isFolder(name) ? hashOf(name) : keyHashOf(name));
 
 export const listedPrefix = () => prefix;
 export const isFound = (key) => Boolean(found?.names.includes(key));
@@ -45,7 +45,7 @@ function drawCrumbs() {
 
 function note(count) {
   if (found) return found.note;
-  if (isCut) return `Showing the first ${names.length.toLocaleString()} names. To search all keys, select “in subfolders”.`;
+  if (isTruncated) return `Showing the first ${names.length.toLocaleString()} names. To search all keys, select “in subfolders”.`;
   if (count) return "";
   if (names.length) return "No matching keys.";
   if (!index) return "The keys have not been loaded yet.";
@@ -100,48 +100,48 @@ export function listFound(others) {
 // The wait is short because a browser shares six connections per host among all its tabs.
 async function readNames(level, { after, signal } = {}) {
   const wait = after ? `&wait=10s&index=${after}` : "";
-  const answer = await ask("GET", `${keyPath(level)}?keys&separator=%2F&limit=${NAMES_MAX}${wait}`, { signal });
+  const response = await apiRequest("GET", `${keyPath(level)}?keys&separator=%2F&limit=${NAMES_MAX}${wait}`, { signal });
   return {
-    index: Number(answer.headers.get("X-Consul-Index")),
-    listed: answer.status === 404 ? [] : await answer.json(),
-    more: answer.headers.has("X-Kvnode-Next-After"),
+    index: Number(response.headers.get("X-Consul-Index")),
+    listed: response.status === 404 ? [] : await response.json(),
+    more: response.headers.has("X-Kvnode-Next-After"),
   };
 }
 
 export async function loadKeys(level = prefix) {
   if (level !== prefix) {
-    [prefix, index, names, isCut, found, shown] = [level, 0, [], false, null, PAGE_KEYS];
+    [prefix, index, names, isTruncated, found, shown] = [level, 0, [], false, null, PAGE_KEYS];
     $("search").reset();
   }
   try {
-    const answer = await readNames(level);
+    const response = await readNames(level);
     if (level !== prefix) return; // another folder has been opened since
-    ({ index, listed: names, more: isCut } = answer);
+    ({ index, listed: names, more: isTruncated } = response);
   } catch (error) {
     toast(error.message, true);
   }
   drawCrumbs();
   draw();
-  followKeys();
+  watchKeys();
 }
 
 // Keeps the list up to date as other clients create and delete keys. A long list is refreshed less often.
-export function followKeys() {
+export function watchKeys() {
   const level = prefix;
   if (document.hidden || !index || !$("keys").checkVisibility()) {
-    follower.stop();
+    watcher.stop();
     return;
   }
-  follower.start((options) => readNames(level, options), index, ({ listed, more }) => {
-    if (more !== isCut || JSON.stringify(listed) !== JSON.stringify(names)) {
-      [names, isCut] = [listed, more];
+  watcher.start((options) => readNames(level, options), index, ({ listed, more }) => {
+    if (more !== isTruncated || JSON.stringify(listed) !== JSON.stringify(names)) {
+      [names, isTruncated] = [listed, more];
       if (!found) draw();
     }
-    return names.length > PAGE_KEYS ? LONG_LIST_REST_MS : undefined;
+    return names.length > PAGE_KEYS ? LONG_LIST_DELAY_MS : undefined;
   });
 }
 
 export function startKeys() {
   $("more").addEventListener("click", () => { shown += PAGE_KEYS; draw(); });
-  document.addEventListener("visibilitychange", followKeys);
+  document.addEventListener("visibilitychange", watchKeys);
 }

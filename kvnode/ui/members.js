@@ -1,6 +1,6 @@
 // The member cards and the cluster health indicator at the top of the page.
 
-import { ask, leaderSeen } from "./api.js";
+import { apiRequest, leaderSeen } from "./api.js";
 import { $, make, redraw } from "./dom.js";
 
 const ROLES = { pre_candidate: "candidate" };
@@ -28,7 +28,7 @@ function memberCard(pod) {
   return card;
 }
 
-function sayHealth(pods) {
+function drawHealth(pods) {
   const reachable = pods.filter((pod) => pod.reachable);
   const leader = reachable.find((pod) => pod.role === "leader");
   const pill = $("health");
@@ -49,12 +49,12 @@ function show(allowed) {
   $("members-box").hidden = $("health").hidden = !allowed;
 }
 
-// Returns the error, or null on success, like `loadSessions` and `loadRegistry`.
+// Returns the error, or null on success, like `loadSessions` and `loadCatalog`.
 export async function loadMembers() {
   try {
     const [pods, { Servers: servers }] = await Promise.all([
-      ask("GET", "../pods?format=json").then((answer) => answer.json()),
-      ask("GET", "../v1/operator/raft/configuration?stale").then((answer) => answer.json()),
+      apiRequest("GET", "../pods?format=json").then((response) => response.json()),
+      apiRequest("GET", "../v1/operator/raft/configuration?stale").then((response) => response.json()),
     ]);
     for (const pod of pods) {
       const server = servers.find(({ ID }) => ID === pod.node_id);
@@ -62,7 +62,7 @@ export async function loadMembers() {
     }
     show(true);
     redraw($("members"), ...pods.map(memberCard));
-    sayHealth(pods);
+    drawHealth(pods);
     if (pods.some((pod) => pod.role === "leader")) leaderSeen();
   } catch (error) {
     show(error.status !== 403);

@@ -82,6 +82,6 @@ export function startSearch() {
   $("filter").addEventListener("input", onType);
   $("deep").addEventListener("change", search);
   $("search").addEventListener("submit", (event) => { event.preventDefault(); openMatch(); });
-  $("search").addEventListener("reset", begin); // another level is listed
+  $("search").addEventListener("reset", begin); // fires when another folder is opened
   $("deleted").addEventListener("click", showDeleted);
 }

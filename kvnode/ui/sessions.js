@@ -1,8 +1,8 @@
 // The locks view, which lists sessions with their locks, releases locks and destroys sessions.
 
 import { isLimited } from "./token.js";
-import { ask, askJson, keyPath } from "./api.js";
-import { placeOf } from "./keys.js";
+import { apiRequest, getJson, keyPath } from "./api.js";
+import { keyHashOf } from "./keys.js";
 import { $, button, make, redraw, toast } from "./dom.js";
 import { timeOf } from "./timestamps.js";
 
@@ -17,8 +17,8 @@ const describe = ({ TTL, Behavior }) => [
 async function act(question, request, done) {
   if (!confirm(question)) return;
   try {
-    const answer = await request();
-    if ((await answer.text()).trim() !== "true") throw new Error("The lock was already released.");
+    const response = await request();
+    if ((await response.text()).trim() !== "true") throw new Error("The lock was already released.");
     toast(done);
   } catch (error) {
     toast(error.message, true);
@@ -28,18 +28,18 @@ async function act(question, request, done) {
 
 const release = (session, key) => act(
   `Release the lock on ${key}? The client that holds it may not notice and keep running.`,
-  () => ask("PUT", `${keyPath(key)}?release=${session.ID}&keep`),
+  () => apiRequest("PUT", `${keyPath(key)}?release=${session.ID}&keep`),
   `Released ${key}.`);
 
 const end = (session, keys) => act(
   `Destroy session ${session.Name || session.ID}? All its locks will be ${
     session.Behavior === "delete" ? "deleted with their keys" : "released"}; ${keys.length || "none"} of them ${
     keys.length === 1 ? "is" : "are"} shown here.`,
-  () => ask("PUT", `../v1/session/destroy/${session.ID}`),
+  () => apiRequest("PUT", `../v1/session/destroy/${session.ID}`),
   "Session destroyed.");
 
 const keyRow = (session, key) => make("li", {},
-  make("a", { href: placeOf(key), textContent: key }), button("Release", () => release(session, key), "", `Release ${key}`));
+  make("a", { href: keyHashOf(key), textContent: key }), button("Release", () => release(session, key), "", `Release ${key}`));
 
 const sessionRow = (session, keys, all) => make("article", { className: "row" },
   make("header", { className: "bar" },
@@ -54,7 +54,7 @@ const sessionRow = (session, keys, all) => make("article", { className: "row" },
 
 export async function loadSessions() {
   try {
-    const [sessions, locks] = await Promise.all([askJson("../v1/session/list"), askJson("../v1/session/locks")]);
+    const [sessions, locks] = await Promise.all([getJson("../v1/session/list"), getJson("../v1/session/locks")]);
     const all = locks.length < LOCKS_MAX;
     const held = Map.groupBy(locks, ({ Session }) => Session);
     const keysOf = (session) => (held.get(session.ID) ?? []).map(({ Key }) => Key);

@@ -1,7 +1,7 @@
 // Approximate modification times. The Raft log has no timestamps, but the node records when it applied some
 // indexes.
 
-import { ask } from "./api.js";
+import { apiRequest } from "./api.js";
 import { make } from "./dom.js";
 
 const SOON_MS = 50; // batches the lookups of elements that are rendered together
@@ -32,8 +32,8 @@ export async function drawTimes() {
   if (unknown.length) {
     const asked = unknown.slice(0, INDEXES_MAX);
     try {
-      const answer = await ask("GET", `../times?indexes=${asked}`);
-      const times = answer.ok ? await answer.json() : {}; // older versions do not have this endpoint
+      const response = await apiRequest("GET", `../times?indexes=${asked}`);
+      const times = response.ok ? await response.json() : {}; // older versions do not have this endpoint
       for (const index of asked) known.set(index, times[index] ? new Date(times[index]) : null);
     } catch {
       return; // other requests will report the failure

@@ -15,13 +15,13 @@ export function offerToken() {
 }
 
 // Renders a policy, with its rules if the token may read them.
-async function policyRow(ask, { ID, Name }) {
-  const rules = await ask("GET", `../v1/acl/policy/${ID}`).then((answer) => answer.json()).then(({ Rules }) => Rules)
+async function policyRow(apiRequest, { ID, Name }) {
+  const rules = await apiRequest("GET", `../v1/acl/policy/${ID}`).then((response) => response.json()).then(({ Rules }) => Rules)
     .catch(() => "The policy's rules cannot be read with this token.");
   return make("details", {}, make("summary", { textContent: Name }), make("pre", { textContent: rules || "(no rules)" }));
 }
 
-async function describe(ask) {
+async function describe(apiRequest) {
   $("access").hidden = false;
   $("rights").replaceChildren();
   if (!secret()) {
@@ -29,12 +29,12 @@ async function describe(ask) {
     return;
   }
   try {
-    const token = await (await ask("GET", "../v1/acl/token/self")).json();
+    const token = await (await apiRequest("GET", "../v1/acl/token/self")).json();
     const [policies, roles] = [token.Policies ?? [], token.Roles ?? []];
     $("access").textContent = token.Description || "Token in use";
     $("rights").replaceChildren(
       make("p", { textContent: policies.length ? "Policies:" : "No policies are attached directly to this token." }),
-      ...await Promise.all(policies.map((policy) => policyRow(ask, policy))),
+      ...await Promise.all(policies.map((policy) => policyRow(apiRequest, policy))),
       make("p", { textContent: roles.length ? `Roles: ${roles.map(({ Name }) => Name).join(", ")}` : "" }));
   } catch (error) { // the token is unknown, or the cluster is unavailable
     $("access").textContent = "Token not verified";
@@ -43,13 +43,13 @@ async function describe(ask) {
 }
 
 // `changed` is called after the token has changed, to reload the view with the new permissions.
-export function startAccess(ask, changed) {
+export function startAccess(apiRequest, changed) {
   const use = async (value) => {
     if (value) sessionStorage.setItem(NAME, value);
     else sessionStorage.removeItem(NAME);
     $("token-box").close();
     $("toast").hidden = true;
-    await describe(ask);
+    await describe(apiRequest);
     changed();
   };
   $("access").addEventListener("click", () => $("token-box").showModal());
@@ -60,5 +60,5 @@ export function startAccess(ask, changed) {
   });
   $("forget").addEventListener("click", () => use(""));
   $("close").addEventListener("click", () => $("token-box").close());
-  if (secret()) describe(ask);
+  if (secret()) describe(apiRequest);
 }

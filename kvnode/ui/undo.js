@@ -34,7 +34,7 @@ export function forgetUndo(key) {
 }
 
 // Restores deleted entries, skipping keys that have been recreated since.
-async function bringBack({ name, entries, show }) {
+async function restore({ name, entries, show }) {
   const [waiting, failed] = [[...entries], []];
   let [written, problem] = [0, ""];
   const work = async () => {
@@ -67,7 +67,7 @@ export function startUndo() {
   $("undo-do").addEventListener("click", () => {
     const offer = offers.pop();
     draw();
-    bringBack(offer);
+    restore(offer);
   });
   $("undo-close").addEventListener("click", () => {
     offers.length = 0;

@@ -2,11 +2,11 @@
 // change feed would send the values of all keys with the same prefix.
 
 const RETRY_MS = 3000;
-const REFUSED_REST_MS = 60_000; // delay after a 403, because the node logs every denied request
+const DENIED_RETRY_MS = 60_000; // delay after a 403, because the node logs every denied request
 
 const sleep = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
 
-export class Follower {
+export class Watcher {
   #running = null;
 
   stop() {
@@ -15,9 +15,9 @@ export class Follower {
   }
 
   // `read({ after, signal })` blocks until the data may have changed since the index `after`, and returns a
-  // result with the new `index`. `tell` receives each result and may return the delay before the next query, in
+  // result with the new `index`. `notify` receives each result and may return the delay before the next query, in
   // milliseconds.
-  async start(read, after, tell) {
+  async start(read, after, notify) {
     this.stop();
     const { signal } = this.#running = new AbortController();
     while (!signal.aborted) {
@@ -25,9 +25,9 @@ export class Follower {
         const news = await read({ after, signal });
         if (signal.aborted) return;
         after = news.index;
-        await sleep(tell(news) ?? 1000);
+        await sleep(notify(news) ?? 1000);
       } catch (error) {
-        await sleep(error.status === 403 ? REFUSED_REST_MS : RETRY_MS);
+        await sleep(error.status === 403 ? DENIED_RETRY_MS : RETRY_MS);
       }
     }
   }
