@@ -1,9 +1,9 @@
-"""What access rules cost: puts and gets without them, with one policy, and with a thousand.
+"""Measure the cost of ACLs for puts and gets: disabled, with one policy, and with 1,000 policies.
 
     python benchmarks/access.py [--rounds 3]
 
-Two clusters of three nodes, one with rules. Each round measures all of them in turn, in processor time of all
-nodes for each request, so that other work on the machine counts little.
+Two three-node clusters run, one with ACLs enabled. Each round measures every case. The result is the
+CPU time of all nodes per request, which other load on the machine barely affects.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from pathlib import Path
 from statistics import median
 from urllib.request import Request, urlopen
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.loader import load
+from benchmarks.rounds import say
 from benchmarks.systems import ROOT, Kvnode, running
-from benchmarks.turns import say
 
 _MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 _REQUESTS = 5_000
@@ -29,33 +29,35 @@ _POLICIES = 1_000
 _TIMEOUT_S = 120.0
 
 
-class Ruled(Kvnode):
-    """With access rules that deny what they do not name."""
+class AclKvnode(Kvnode):
+    """A cluster with ACLs enabled and a default policy of deny."""
 
     def _argv(self, node: int) -> Sequence[str]:
         rules = ("--acl-enabled", "--acl-default-policy=deny", "--acl-audit=off")
         return [*super()._argv(node), *rules, f"--acl-initial-management={_MANAGEMENT}"]
 
 
-def make(cluster: Kvnode, what: str, **members: object) -> dict[str, str]:
+def create_acl_object(cluster: Kvnode, what: str, **fields: object) -> dict[str, str]:
     url = f"{cluster.url(cluster.leader())}/v1/acl/{what}"
     request = Request(
-        url, json.dumps(members).encode(), {"X-Consul-Token": _MANAGEMENT}, method="PUT"
+        url, json.dumps(fields).encode(), {"X-Consul-Token": _MANAGEMENT}, method="PUT"
     )
-    with urlopen(request, timeout=30) as answer:
-        found: dict[str, str] = json.load(answer)
+    with urlopen(request, timeout=30) as response:
+        found: dict[str, str] = json.load(response)
         return found
 
 
 def token(cluster: Kvnode, policies: int) -> str:
-    """Make a token with so many policies; one of them allows what is measured."""
+    """Create a token with ``policies`` policies and return its secret. One policy covers the measured
+    keys.
+    """
     links = []
     for number in range(policies):
         prefix = "k/" if not number else f"other-{number}/"
         rules = f'key_prefix "{prefix}" {{ policy = "write" }}'
-        made = make(cluster, "policy", Name=f"p{policies}-{number}", Rules=rules)
+        made = create_acl_object(cluster, "policy", Name=f"p{policies}-{number}", Rules=rules)
         links.append({"ID": made["ID"]})
-    return make(cluster, "token", Policies=links)["SecretID"]
+    return create_acl_object(cluster, "token", Policies=links)["SecretID"]
 
 
 def requests(method: str, secret: str) -> Iterator[bytes]:
@@ -80,18 +82,18 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args(argv)
     folder = ROOT / ".cache/bench"
-    with running(Kvnode, folder) as plain, running(Ruled, folder) as ruled:
+    with running(Kvnode, folder) as plain, running(AclKvnode, folder) as with_acls:
         cases = {
             "no rules": (plain, ""),
-            "one policy": (ruled, token(ruled, 1)),
-            f"{_POLICIES} policies": (ruled, token(ruled, _POLICIES)),
+            "one policy": (with_acls, token(with_acls, 1)),
+            f"{_POLICIES} policies": (with_acls, token(with_acls, _POLICIES)),
         }
         found: dict[tuple[str, str], list[float]] = {}
         for number in range(options.rounds + 1):
             for name, (cluster, secret) in cases.items():
                 for method in ("PUT", "GET"):
                     cost = cost_us(cluster, method, secret)
-                    if number:  # the first round warms up
+                    if number:  # the first round is a warm-up
                         found.setdefault((name, method), []).append(cost)
             say(f"round {number} of {options.rounds}")
     print("| rules | put, CPU µs | get, CPU µs |\n|---|---:|---:|")

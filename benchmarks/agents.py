@@ -1,8 +1,8 @@
-"""What agents beside programs cost the leader: `python benchmarks/agents.py [--agents 30,100]`.
+"""Measure the leader's CPU cost per client agent: `python benchmarks/agents.py [--agents 30,100]`.
 
-Three servers run as always. The agents live together in one more process and have no disk: each is a Raft
-core with the connections of a real one, and asks and answers what a real one would. The leader's processor
-time is measured without agents and with each number of them, idle and under writes.
+Three ordinary servers run. The agents are simulated in one extra process: each has a real Raft core and
+real connections, but no disk. The leader's CPU time is measured without agents and with each number of
+agents, both idle and under writes.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from typing import Any
 
 import structlog
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.processes import HarnessError
+from benchmarks.rounds import say
 from benchmarks.systems import ROOT, Kvnode, running
-from benchmarks.turns import say
 from benchmarks.waiting import raise_file_limit
 from kvnode import __version__
 from kvnode.errors import KvnodeError, PeerUnreachable
@@ -45,9 +45,9 @@ from kvnode.transport.handshake import PROTOCOL
 
 _JOIN_S = 120.0
 _CONNECTIONS = 8
-"""That write."""
+"""Number of connections that send writes."""
 _RETAINED = 1000
-"""Entries that an agent keeps."""
+"""Number of applied log entries at which an agent compacts its log."""
 
 
 class Agent:
@@ -70,10 +70,10 @@ class Agent:
         self._transport = TcpTransport(hello, handler=self)  # type: ignore[arg-type]  # no snapshots
         self._servers: dict[NodeId, tuple[str, ...]] = {}
         self.commits: list[tuple[float, int]] = []
-        """When each commit index was learned."""
+        """Time at which each commit index was received."""
 
     async def join(self, address: str) -> None:
-        """Ask until it is a member, then keep asking how far the leader is."""
+        """Retry the join until it succeeds, then poll the leader for its read index."""
         await self._transport.start()
         loop = asyncio.get_running_loop()
         while not self._transport.hello.cluster_id:
@@ -90,22 +90,22 @@ class Agent:
             request = [hello.node_id, hello.name, hello.address, True]
             self._transport.request_address(address, "join", request, 10.0, done)
             self._transport.hello = hello._replace(cluster_id=await answer)
-        loop.call_later(LOOK_S * random.random(), self._look)
+        loop.call_later(LOOK_S * random.random(), self._poll_leader)
 
-    def _look(self) -> None:
+    def _poll_leader(self) -> None:
         leader = self._raft.leader_id
         if leader is not None:
             self._transport.request(leader, "read_index", None, 2.0, lambda _value, _error: None)
-        asyncio.get_running_loop().call_later(LOOK_S, self._look)
+        asyncio.get_running_loop().call_later(LOOK_S, self._poll_leader)
 
-    # --- what the transport tells ----------------------------------------------------------------
+    # --- transport callbacks ----- ----------------------------------------------------------------
 
     def on_messages(self, _sender: Hello, messages: Sequence[Message]) -> None:
         raft = self._raft
         outbox: defaultdict[NodeId, list[Message]] = defaultdict(list)
         for message in messages:
             if isinstance(message, InstallSnapshot):
-                raise HarnessError("an agent was too slow, and needs a snapshot")
+                raise HarnessError("an agent fell behind and needs a snapshot")
             raft.step(message)
         while raft.has_ready():
             ready = raft.ready()
@@ -128,7 +128,7 @@ class Agent:
         if method == "digest":
             reply("")
         else:
-            fail(PeerUnreachable("an agent for measurements"))
+            fail(PeerUnreachable("not supported by a simulated agent"))
 
     def on_peer_hello(self, sender: Hello) -> None:
         self._servers[sender.node_id] = (sender.address,)
@@ -144,11 +144,11 @@ class Agent:
         raise HarnessError("an agent was removed")
 
     def on_rolled_back(self) -> None:
-        raise HarnessError("an agent was taken for another")
+        raise HarnessError("an agent was reported as rolled back")
 
 
 def run_agents(address: str, pipe: Connection) -> None:
-    """Be as many agents as the pipe says; each number is answered once they are members."""
+    """Run simulated agents. Each number read from the pipe is acknowledged once that many have joined."""
 
     async def run() -> None:
         agents: list[Agent] = []
@@ -168,7 +168,7 @@ def run_agents(address: str, pipe: Connection) -> None:
 
 
 def write(port: int, options: argparse.Namespace) -> int:
-    """Put keys at a steady rate from several connections; return their number."""
+    """Write keys at a steady rate from several connections, and return the number of writes."""
     count, began = round(options.writes * options.seconds), time.monotonic()
 
     def put(first: int) -> None:
@@ -178,7 +178,7 @@ def write(port: int, options: argparse.Namespace) -> int:
                 time.sleep(max(0.0, began + number / options.writes - time.monotonic()))
                 connection.request("PUT", f"/v1/kv/agents/{number}", b"x" * options.value_bytes)
                 if connection.getresponse().read() != b"true":
-                    raise HarnessError("a write was refused")
+                    raise HarnessError("a write failed")
 
     with ThreadPoolExecutor(_CONNECTIONS) as pool:
         list(pool.map(put, range(_CONNECTIONS)))
@@ -186,7 +186,7 @@ def write(port: int, options: argparse.Namespace) -> int:
 
 
 def measure(cluster: Kvnode, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the leader's processor time, in percent of a core, for each number of agents."""
+    """Return the leader's CPU usage, in percent of a core, for each number of agents."""
     leader = cluster.leader()
     ours, theirs = multiprocessing.Pipe()
     address = f"127.0.0.1:{cluster.peer_ports[leader]}"
@@ -198,7 +198,7 @@ def measure(cluster: Kvnode, options: argparse.Namespace) -> list[dict[str, Any]
     for count in (0, *map(int, options.agents.split(","))):
         ours.send(count)
         if not ours.poll(_JOIN_S + count):
-            raise HarnessError("the agents do not become members")
+            raise HarnessError("the agents did not join in time")
         ours.recv()
         time.sleep(3.0)
         row: dict[str, Any] = {"agents": count}
@@ -213,13 +213,13 @@ def measure(cluster: Kvnode, options: argparse.Namespace) -> list[dict[str, Any]
         found.append(row)
         say(str(row))
         if cluster.leader() != leader:
-            raise HarnessError("another node leads now")
+            raise HarnessError("the leader changed during the measurement")
     agents.kill()
     return found
 
 
 def show(found: Sequence[dict[str, Any]]) -> str:
-    """Return a table: the leader's processor time in percent of a core, and the part of one agent."""
+    """Return a table of the leader's CPU usage in percent of a core, in total and per agent."""
     lines = [
         "| agents | idle | for each agent | writes a second | under writes | for each agent |",
         "|---:|---:|---:|---:|---:|---:|",
@@ -238,9 +238,9 @@ def show(found: Sequence[dict[str, Any]]) -> str:
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--agents", default="30,100")
-    parser.add_argument("--writes", type=int, default=100, help="a second")
+    parser.add_argument("--writes", type=int, default=100, help="writes per second")
     parser.add_argument("--value-bytes", type=int, default=1000)
-    parser.add_argument("--seconds", type=float, default=20.0, help="for each figure")
+    parser.add_argument("--seconds", type=float, default=20.0, help="duration of each measurement")
     parser.add_argument("--data-dir", type=Path, default=ROOT / ".cache/bench")
     options = parser.parse_args(argv)
     raise_file_limit()

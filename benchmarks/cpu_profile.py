@@ -1,9 +1,9 @@
-"""Where a leader spends its processor time: `python benchmarks/cpu_profile.py [--connections 1,32]`.
+"""Profile the leader's CPU time: `python benchmarks/cpu_profile.py [--connections 1,32]`.
 
-Three nodes are under load, as in `run.py`. /proc says how much of the leader's time the kernel takes. Samples
-divide the rest: every 2 ms outside the kernel, the package counts whose code is running. This needs the
-interpreted form, since compiled functions have no frames. What other threads do counts for the package that
-the event loop's thread is in.
+Three nodes are loaded as in `run.py`. Kernel time is read from /proc. User time is sampled every 2 ms
+and attributed to the package whose code is running. This requires the interpreted build, because
+compiled functions have no frames. Time spent in other threads is attributed to the package that the
+event loop's thread is in.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from itertools import product
 from pathlib import Path
 from types import FrameType
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import workload
@@ -41,7 +41,7 @@ SAMPLE_S = 0.002
 
 
 class Profiled(Kvnode):
-    """Nodes that write down where they are: one byte for each sample, the number of the part."""
+    """A cluster whose nodes append each profiler sample to a file, as one byte: an index into `PARTS`."""
 
     def samples(self, node: int) -> Path:
         return self.directory / f"node-{node}.samples"
@@ -52,7 +52,7 @@ class Profiled(Kvnode):
 
 
 def run_node(samples: str, words: Sequence[str]) -> None:
-    """Be a node that is sampled."""
+    """Run a node in this process, writing profiler samples to the file ``samples``."""
     output = os.open(samples, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     signal.signal(signal.SIGVTALRM, lambda _, frame: os.write(output, bytes([part_of(frame)])))
     signal.setitimer(signal.ITIMER_VIRTUAL, SAMPLE_S, SAMPLE_S)
@@ -61,7 +61,7 @@ def run_node(samples: str, words: Sequence[str]) -> None:
 
 
 def part_of(frame: FrameType | None) -> int:
-    """Return which of `PARTS` the innermost function of kvnode belongs to."""
+    """Return the index in `PARTS` of the innermost kvnode frame."""
     while frame is not None:
         _, found, path = frame.f_code.co_filename.rpartition(f"{os.sep}kvnode{os.sep}")
         if found:
@@ -71,7 +71,7 @@ def part_of(frame: FrameType | None) -> int:
 
 
 def measure(cluster: Profiled, name: str, connections: int, seconds: int, serial: int) -> str:
-    """Put the leader under load; return a row of the table."""
+    """Put the leader under load and return one table row."""
     dialect, leader = cluster.dialect, cluster.leader()
     replay = workload.put_replay(dialect, KEYS, serial)
     if name == "get":
@@ -95,10 +95,12 @@ def measure(cluster: Profiled, name: str, connections: int, seconds: int, serial
 
 
 def main() -> None:
-    """Print a table in percent, a row for each load."""
+    """Print a table of percentages with one row per load."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--connections", default="1,32", help="default %(default)s")
-    parser.add_argument("--seconds", type=int, default=5, help="for each row; default %(default)s")
+    parser.add_argument(
+        "--seconds", type=int, default=5, help="duration of each load; default %(default)s"
+    )
     options = parser.parse_args()
     loads = product(("put", "get"), map(int, options.connections.split(",")))
     with running(Profiled, ROOT / ".cache/bench") as cluster:

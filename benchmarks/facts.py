@@ -1,4 +1,4 @@
-"""What a reader must know about the machine before a figure means anything."""
+"""Collects the hardware and software details needed to interpret benchmark results."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ _BLOCK = 4096
 
 
 def parse_mountinfo(text: str, path: str) -> tuple[str, str]:
-    """Return file system type and device of the mount that holds ``path`` (an absolute real path),
-    from a ``/proc/self/mountinfo`` text: the longest mount point wins, the later of equal ones.
+    """Return the file system type and device of the mount that contains ``path``, an absolute real
+    path.
+
+    ``text`` is the content of ``/proc/self/mountinfo``. The longest mount point wins; on a tie, the
+    later one.
     """
     best, found = -1, ("unknown", "unknown")
     for line in text.splitlines():
@@ -34,10 +37,12 @@ def parse_mountinfo(text: str, path: str) -> tuple[str, str]:
 def probe_fdatasync_ms(
     directory: Path, count: int = 200, seconds_max: float = 3.0
 ) -> Mapping[str, float]:
-    """Return p50 and p99 of writing 4 KiB into a preallocated file and syncing it, in milliseconds.
+    """Return the p50 and p99 latency, in milliseconds, of writing 4 KiB to a preallocated file and
+    syncing it.
 
-    It is the floor under every acknowledged write: one such sync on the leader and one on a follower
-    lie in its way. Ends after ``count`` writes or ``seconds_max``, whichever comes first.
+    This is a lower bound on write latency, because every acknowledged write waits for a sync on the
+    leader and on a follower. The probe stops after ``count`` writes or ``seconds_max``, whichever comes
+    first.
     """
     path = directory / "fdatasync.probe"
     took: list[float] = []
@@ -78,7 +83,7 @@ def _output(*argv: str) -> str:
 
 
 def gather(directory: Path, versions: Mapping[str, str]) -> dict[str, Any]:
-    """Return the machine facts; ``directory`` is where the systems keep their data."""
+    """Return the machine's details. ``directory`` is where the systems store their data."""
     kind, device = parse_mountinfo(
         Path("/proc/self/mountinfo").read_text(), str(directory.resolve())
     )

@@ -1,12 +1,12 @@
 #!/bin/sh
-# Put a real Consul (1.8.7, from Debian bullseye) into a cache folder, installing nothing.
+# Download Consul 1.8.7 from Debian bullseye into a cache directory, without installing it.
 #
-#   benchmarks/get_consul.sh [FOLDER]      default: .cache/consul beside this repository's README
+#   benchmarks/get_consul.sh [FOLDER]      default: .cache/consul in the repository root
 #
-# Prints the path of the executable on stdout, everything else on stderr. Does nothing when the folder
-# holds it already. bullseye is the last Debian release with a `consul` package (bookworm has none), and
-# the last one under a free licence is what a comparison needs. apt gets its own source file, lists and
-# cache, so the machine's package state is neither read nor changed; signatures are checked as always.
+# Prints the executable's path on stdout and everything else on stderr. Skips the download if it is cached.
+# bullseye is the last Debian release with a `consul` package, and that version has a free licence. apt uses
+# private sources, lists and cache, so the machine's package state is neither read nor changed. Signatures
+# are verified as usual.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)
@@ -18,10 +18,10 @@ if [ -x "$binary" ]; then
     exit 0
 fi
 for tool in apt-get dpkg; do
-    command -v "$tool" >/dev/null || { echo "get_consul: no $tool here; set CONSUL_BIN instead" >&2; exit 1; }
+    command -v "$tool" >/dev/null || { echo "get_consul: $tool was not found; set CONSUL_BIN instead" >&2; exit 1; }
 done
 
-# The mirror this machine already uses, so that a local mirror stays the only server asked.
+# Use the machine's configured mirror, so that no other server is contacted.
 mirror=${DEBIAN_MIRROR:-$(
     sed -n -e 's/^URIs:[[:space:]]*\([^[:space:]]*\).*/\1/p' \
         -e 's/^deb \(\[[^]]*\] \)\{0,1\}\([^[:space:]]*\).*/\2/p' \
@@ -44,6 +44,6 @@ cd "$folder"
 own_apt update >&2
 own_apt download consul >&2
 dpkg -x "$(ls -t consul_*.deb | head -n 1)" "$folder/root"
-rm -rf "$folder/lists" "$folder/cache" # tens of megabytes that nobody needs again
+rm -rf "$folder/lists" "$folder/cache" # frees tens of megabytes
 "$binary" version >&2
 echo "$binary"

@@ -1,6 +1,6 @@
-"""Writes many keys once: a bounded number of keep-alive connections, bounded in time.
+"""Sends each of many requests exactly once, over a fixed number of keep-alive connections.
 
-wrk repeats for a while and cannot say "these keys, once"; this can. Not used for any timing.
+wrk cannot do this, because it repeats its requests for a fixed duration.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from benchmarks.processes import HarnessError
 
 
 async def _work(host: str, port: int, requests: Iterator[bytes], proof: bytes) -> int:
-    """Send requests from the shared iterator one after the other; return how many were proved."""
+    """Send requests from the shared iterator sequentially, and return how many succeeded."""
     reader, writer = await asyncio.open_connection(host, port)
     done = 0
     try:
@@ -22,7 +22,7 @@ async def _work(host: str, port: int, requests: Iterator[bytes], proof: bytes) -
             status = head.split(b" ", 2)[1]
             body = await reader.readexactly(_content_length(head))
             if status != b"200" or proof not in body:
-                raise HarnessError(f"a write was answered {status!r} {body[:200]!r}")
+                raise HarnessError(f"unexpected response: {status!r} {body[:200]!r}")
             done += 1
     finally:
         writer.close()
@@ -33,13 +33,14 @@ def _content_length(head: bytes) -> int:
     """Return the length of the body that follows ``head``.
 
     Raises:
-        HarnessError: no such header (a chunked answer), which none of the systems gives to a write.
+        HarnessError: There is no Content-Length header. None of the systems sends a chunked response to
+            a write.
     """
     for line in head.split(b"\r\n")[1:]:
         name, _, value = line.partition(b":")
         if name.strip().lower() == b"content-length":
             return int(value)
-    raise HarnessError(f"an answer without Content-Length: {head!r}")
+    raise HarnessError(f"response has no Content-Length: {head!r}")
 
 
 async def _load(
@@ -57,22 +58,21 @@ async def _load(
 def load(
     port: int, requests: Iterable[bytes], proof: str, *, connections: int = 32, timeout_s: float
 ) -> int:
-    """Send every request once to ``127.0.0.1:port`` and return their number.
+    """Send every request once to ``127.0.0.1:port`` and return the number of requests.
 
     Args:
-        port: Where to send them.
-        requests: Whole HTTP requests; taken one by one, so a generator may be as long as it likes.
-        proof: Text that every answer's body must contain.
-        connections: Requests under way at any time, at most.
-        timeout_s: For all of it.
+        port: The HTTP port.
+        requests: Complete HTTP requests. They are consumed lazily.
+        proof: A string that every response body must contain.
+        connections: The maximum number of concurrent requests.
+        timeout_s: The time limit for all requests together.
 
     Raises:
-        HarnessError: an answer was not the expected one, or the time was up; some writes may have
-            been made.
+        HarnessError: On an unexpected response or a timeout. Some writes may have been applied.
     """
     try:
         return asyncio.run(_load(port, requests, proof, connections, timeout_s))
     except TimeoutError as error:
-        raise HarnessError(f"loading was not done within {timeout_s:.0f} s") from error
+        raise HarnessError(f"loading did not finish within {timeout_s:.0f} s") from error
     except (OSError, asyncio.IncompleteReadError) as error:
-        raise HarnessError(f"loading was cut off: {error}") from error
+        raise HarnessError(f"connection failed during loading: {error}") from error

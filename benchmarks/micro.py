@@ -1,13 +1,12 @@
-"""What one step of a write costs inside a node, without network and without peers.
+"""Microbenchmarks of the steps of a write inside one node, without a network or peers.
 
     python benchmarks/micro.py [--data-dir DIR] [--keys 1000,1000000]
 
-Each line is the median of a few repetitions, microseconds per operation. The parts: the Raft log's
-append with its sync, per batch size; the store's apply on both engines, per batch size; a command's and a
-message's way to bytes and back. A fast machine with a slow disk and the reverse look very different
-here, which is the point: it says which of the two a cluster's throughput is made of.
+Each line is the median of a few repetitions, in microseconds per operation. The steps are appending to
+the Raft log with a sync, applying commands on both storage engines, and encoding and decoding commands
+and messages. The results show whether the CPU or the disk limits a cluster's throughput.
 
-With ``--keys`` it measures instead what reads and writes of single keys cost in stores of these sizes.
+With ``--keys``, the script instead measures single-key reads and writes in stores of the given sizes.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from random import Random
 from statistics import median, quantiles
 from typing import Any
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.workload import key_name, make_tag, value_for
@@ -44,14 +43,14 @@ from tests.store.memory import MemoryEngine
 
 REPETITIONS = 5
 BATCHES = (1, 32, 256)
-"""Entries per group commit: a lone client, a busy node, a flooded one."""
+"""Entries per group commit, typical of a single client, a busy node and an overloaded node."""
 
 Line = tuple[str, float]
-"""What was measured, microseconds per operation."""
+"""A label and a result in microseconds per operation."""
 
 
 def commands(count: int) -> list[KvSet]:
-    """Return writes of 100-byte values, each under its own key."""
+    """Return writes of 100-byte values to distinct keys."""
     tag = make_tag(1, "A")
     names = [key_name(number) for number in range(count)]
     return [KvSet(name.encode(), value_for(name, tag)) for name in names]
@@ -73,7 +72,7 @@ def timed(operations: int, action: Callable[[], object]) -> float:
 
 
 def measure_log(directory: Path) -> Iterator[Line]:
-    """The Raft log: append and sync, in batches."""
+    """Measure appending to the Raft log and syncing it, for each batch size."""
     base = LogBase(LogId(Index(0), Term(0)), Membership())
     RaftLog.create(OsFileSystem(), str(directory), base)
     log, _ = RaftLog.open(OsFileSystem(), str(directory))
@@ -87,7 +86,7 @@ def measure_log(directory: Path) -> Iterator[Line]:
 
 
 def measure_store(name: str, engine: Engine) -> Iterator[Line]:
-    """The store: apply new keys in batches, then read them back."""
+    """Measure applying writes for each batch size, and reading the keys back."""
     store = Store(engine)
     todo = commands(256 * 10)
     index = 1
@@ -104,7 +103,9 @@ def measure_store(name: str, engine: Engine) -> Iterator[Line]:
 
 
 def measure_sizes(directory: Path, sizes: Sequence[int]) -> Iterator[Line]:
-    """One key at a time, as requests do it: the lower quartile, since other work only adds to it."""
+    """Measure single-key operations for each store size. Reports the lower quartile, as noise only adds
+    time.
+    """
     tag = make_tag(1, "A")
     for keys in sizes:
         factory = RocksEngineFactory(directory / f"store-{keys}")
@@ -124,8 +125,10 @@ def measure_sizes(directory: Path, sizes: Sequence[int]) -> Iterator[Line]:
 
 
 def _one_by_one(action: Callable[[Any], object], arguments: Sequence[object]) -> float:
-    """Time single operations. Between two of them a request does much else, and that takes the processor's
-    caches; reading other memory does so here.
+    """Return the lower quartile of the times of single calls, in microseconds.
+
+    In a real node, other work evicts the CPU caches between two operations. Scanning a buffer simulates
+    that.
     """
     elsewhere = bytes(1 << 20)
     took = []
@@ -136,7 +139,7 @@ def _one_by_one(action: Callable[[Any], object], arguments: Sequence[object]) ->
 
 
 def measure_codecs() -> Iterator[Line]:
-    """Commands and messages: to bytes and back."""
+    """Measure encoding and decoding of commands and Raft messages."""
     todo = commands(2000)
     data = [codec.encode(command) for command in todo]
     yield "command: encode", _repeated(len(todo), lambda: [codec.encode(c) for c in todo])
@@ -169,11 +172,13 @@ def _repeated(operations: int, action: Callable[[], object]) -> float:
 
 
 def main() -> int:
-    """Measure and print; about five seconds."""
+    """Run the microbenchmarks and print the results. This takes about five seconds."""
     parser = argparse.ArgumentParser(prog="benchmarks/micro.py")
     default = Path(__file__).resolve().parents[1] / ".cache/bench"
-    parser.add_argument("--data-dir", type=Path, default=default, help="on the disk to measure")
-    parser.add_argument("--keys", help="sizes of stores, with commas between them")
+    parser.add_argument(
+        "--data-dir", type=Path, default=default, help="directory on the disk under test"
+    )
+    parser.add_argument("--keys", help="comma-separated store sizes")
     options = parser.parse_args()
     data_dir: Path = options.data_dir
     data_dir.mkdir(parents=True, exist_ok=True)

@@ -1,6 +1,4 @@
-"""The first table of docs/reference/benchmarks.md as a picture: requests a second, a group of bars for
-each load.
-"""
+"""Draws the throughput bar chart of docs/reference/benchmarks.md, with one group of bars per load."""
 
 from __future__ import annotations
 
@@ -13,11 +11,11 @@ from benchmarks.stats import Summary
 COLOURS = {"kvnode": "#2563eb", "etcd": "#94a3b8", "consul": "#cbd5e1"}
 WIDTH, LEFT, BAR, GAP = 720, 150, 18, 14
 LONGEST = WIDTH - LEFT - 150
-"""The longest bar of each group: loads differ too much for one scale."""
+"""Length of each group's longest bar. The loads differ too much to share one scale."""
 
 
 def plot(summaries: Sequence[Summary]) -> str:
-    """Return an SVG picture."""
+    """Return the chart as SVG."""
     parts, y = [], GAP
     for cell, group in groupby(summaries, key=lambda summary: summary.cell):
         rows = [(summary.system, summary.per_s.median) for summary in group if summary.per_s]

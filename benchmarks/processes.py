@@ -1,6 +1,7 @@
-"""Child processes: started with a deadline on their lives, measured through /proc, ended by pid.
+"""Starts child processes that cannot outlive the benchmark, measures them through /proc, and stops
+them.
 
-Linux only, as `wrk` and the figures from /proc are.
+This module works only on Linux.
 """
 
 from __future__ import annotations
@@ -20,18 +21,18 @@ _PR_SET_PDEATHSIG = 1
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 _GRACE_S = 8.0
-"""Between SIGTERM and SIGKILL."""
+"""Delay between SIGTERM and SIGKILL."""
 
 _PORTS = range(20_000, 32_000)
-"""Below Linux's ephemeral ports, which a load of outgoing connections may take at any moment."""
+"""Below Linux's ephemeral port range, from which outgoing connections can take a port at any time."""
 
 
 class HarnessError(Exception):
-    """The benchmark cannot go on: something did not start, answer or add up. Says what to look at."""
+    """The benchmark cannot continue, because a process failed or a result did not pass verification."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Return distinct loopback ports that nobody listens on at this moment."""
+    """Return distinct loopback ports that are currently free for both TCP and UDP."""
     ports: list[int] = []
     for port in random.sample(_PORTS, len(_PORTS)):
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
@@ -48,8 +49,10 @@ def free_ports(count: int) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """Resident memory of one process, in KiB. ``anonymous`` leaves out mapped files (etcd's bbolt
-    file, shared libraries), which the kernel may drop at will.
+    """Resident memory of one process, in KiB.
+
+    ``anonymous`` excludes mapped files (etcd's bbolt file, shared libraries), which the kernel can
+    evict.
     """
 
     resident: int
@@ -57,7 +60,7 @@ class Memory:
 
 
 def parse_status(text: str) -> Memory:
-    """Return the memory figures of a ``/proc/<pid>/status`` text."""
+    """Parse the memory usage from the content of ``/proc/<pid>/status``."""
     fields = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
     return Memory(
         resident=int(fields["VmRSS"].split()[0]), anonymous=int(fields["RssAnon"].split()[0])
@@ -65,27 +68,27 @@ def parse_status(text: str) -> Memory:
 
 
 def parse_private(text: str) -> int:
-    """Return the KiB that no other process shares, of a ``/proc/<pid>/smaps_rollup`` text."""
+    """Parse the private (unshared) memory in KiB from the content of ``/proc/<pid>/smaps_rollup``."""
     lines = (line.split() for line in text.splitlines())
     return sum(int(line[1]) for line in lines if line[0] in {"Private_Clean:", "Private_Dirty:"})
 
 
 def parse_stat_cpu_ticks(text: str) -> int:
-    """Return user and system clock ticks of a ``/proc/<pid>/stat`` text.
+    """Parse the sum of user and system clock ticks from the content of ``/proc/<pid>/stat``.
 
-    The command name, in brackets, may contain blanks and brackets itself: the last one counts.
+    The command name can contain spaces and parentheses, so fields are counted from the last ``)``.
     """
     after_name = text.rpartition(")")[2].split()
     return int(after_name[11]) + int(after_name[12])
 
 
 def parse_stat_kernel_ticks(text: str) -> int:
-    """Return the system clock ticks alone."""
+    """Parse the system clock ticks from the content of ``/proc/<pid>/stat``."""
     return int(text.rpartition(")")[2].split()[12])
 
 
 def parse_busy_ticks(text: str) -> int:
-    """Return the machine's busy clock ticks, steal included, of a ``/proc/stat`` text."""
+    """Parse the machine's busy clock ticks, including steal time, from the content of ``/proc/stat``."""
     user, nice, system, _idle, _iowait, irq, softirq, steal = map(
         int, text.splitlines()[0].split()[1:9]
     )
@@ -93,17 +96,17 @@ def parse_busy_ticks(text: str) -> int:
 
 
 def machine_busy_s() -> float:
-    """Return processor seconds that the whole machine has been busy since it started."""
+    """Return the CPU seconds used by the whole machine since boot."""
     return parse_busy_ticks(Path("/proc/stat").read_text()) / _TICKS_PER_SECOND
 
 
 def _die_with_parent() -> None:
-    """Run in the child: SIGKILL it when this process dies in a way that skips every clean-up."""
+    """Have the kernel kill the calling child when its parent dies, even if the parent runs no cleanup."""
     _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
 class Process:
-    """One child with its log file; in its own session, so that Ctrl-C reaches only the harness."""
+    """A child process with a log file. It runs in its own session, so Ctrl-C reaches only the harness."""
 
     def __init__(
         self,
@@ -134,9 +137,9 @@ class Process:
         return self._child.poll() is None
 
     def check_alive(self) -> None:
-        """Raise `HarnessError` with the log's end when the process has ended."""
+        """Raise `HarnessError` with the tail of the log if the process has exited."""
         if not self.alive:
-            heading = f"{self.name} ended with {self._child.returncode}:"
+            heading = f"{self.name} exited with code {self._child.returncode}:"
             raise HarnessError("\n".join([heading, *self.tail(15)]))
 
     def tail(self, lines: int) -> list[str]:
@@ -144,12 +147,12 @@ class Process:
         return self.log.read_text(errors="replace").splitlines()[-lines:]
 
     def cpu_s(self) -> float:
-        """Return processor seconds used so far, in steps of a clock tick (10 ms)."""
+        """Return the CPU seconds used so far, with a resolution of one clock tick (10 ms)."""
         text = Path(f"/proc/{self._child.pid}/stat").read_text()
         return parse_stat_cpu_ticks(text) / _TICKS_PER_SECOND
 
     def kernel_s(self) -> float:
-        """Return how much of ``cpu_s`` the kernel has used."""
+        """Return the part of ``cpu_s`` that was spent in the kernel."""
         text = Path(f"/proc/{self._child.pid}/stat").read_text()
         return parse_stat_kernel_ticks(text) / _TICKS_PER_SECOND
 
@@ -157,7 +160,7 @@ class Process:
         return parse_status(Path(f"/proc/{self._child.pid}/status").read_text())
 
     def take_peak_kib(self) -> int:
-        """Return the most memory that was resident since this was last asked."""
+        """Return the peak resident memory since the previous call, and reset the peak."""
         self.check_alive()
         _, _, rest = Path(f"/proc/{self._child.pid}/status").read_text().partition("VmHWM:")
         Path(f"/proc/{self._child.pid}/clear_refs").write_text("5")  # see proc(5)
@@ -177,7 +180,7 @@ class Process:
             self._child.send_signal(number)
 
     def stop(self, grace_s: float = _GRACE_S) -> None:
-        """End the process: SIGTERM, and SIGKILL when it is still there after ``grace_s``."""
+        """Send SIGTERM, and SIGKILL if the process is still running after ``grace_s``."""
         self.signal(signal.SIGCONT)
         self.signal(signal.SIGTERM)
         try:
@@ -188,7 +191,7 @@ class Process:
 
 
 def stop_all(processes: Sequence[Process]) -> None:
-    """End all of them, asking all first, so that the grace runs once and not three times."""
+    """Stop all processes. They are all signalled first, so that they share one grace period."""
     for process in processes:
         process.signal(signal.SIGCONT)
         process.signal(signal.SIGTERM)

@@ -1,20 +1,20 @@
--- Replays prepared requests, so that every system gets the same bytes and wrk spends no time making them.
+-- Replays prebuilt requests, so that every system gets the same data and wrk spends no time building them.
 --
 --   wrk -s replay.lua [options] URL -- FILE CHECK ADDRESS...
 --
 -- FILE     requests, each as "<length>\n<bytes>" (workload.py writes it)
--- CHECK    text that every good answer's body contains, or "" to look at no body (the measured runs:
---          parsing bodies in Lua would cost the servers the processor time that wrk takes)
--- ADDRESS  "host port" per wrk thread; none means the URL's. wrk gives a thread one address, so
+-- CHECK    a string that every successful response body contains, or "" to skip the check. Measured runs
+--          skip it, because parsing bodies in Lua would take CPU time from the servers.
+-- ADDRESS  "host port" per wrk thread; defaults to the URL's. wrk gives a thread one address, so
 --          spreading over three nodes takes three threads.
 --
--- The last line printed is "RESULT " and JSON. Latencies are microseconds, as wrk corrects them for
--- coordinated omission (it does so before it calls done).
+-- The last line of output is "RESULT " followed by JSON. Latencies are in microseconds. wrk corrects them for
+-- coordinated omission before it calls done().
 
 local requests, count = {}, 0
 local threads = {}
 
-sent, bad, first_bad = 0, 0, "" -- globals: done() fetches them by thread:get()
+sent, bad, first_bad = 0, 0, "" -- global, so that done() can read them with thread:get()
 
 function setup(thread)
   table.insert(threads, thread)

@@ -1,4 +1,4 @@
-"""The tables on stdout: plain text, wide enough not to wrap, one row per cell and system."""
+"""Formats benchmark results as plain-text or Markdown tables, with one row per cell and system."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from benchmarks.stats import Spread, Summary
 _WIDTH = 190
 
 
-def shown(spread: Spread | None, digits: int = 0) -> str:
-    """Return ``median (least-greatest)``; a dash when there is nothing to show."""
+def format_spread(spread: Spread | None, digits: int = 0) -> str:
+    """Format a spread as ``median (min-max)``, or as a dash if it is None."""
     if spread is None:
         return "-"
     median, least, greatest = (f"{figure:,.{digits}f}" for figure in spread)
     return f"{median} ({least}-{greatest})"
 
 
-def middle(spread: Spread | None, digits: int = 0) -> str:
-    """Return the median alone, for what matters less."""
+def format_median(spread: Spread | None, digits: int = 0) -> str:
+    """Format only the median, for secondary columns."""
     return "-" if spread is None else f"{spread.median:,.{digits}f}"
 
 
 def throughput_table(summaries: Sequence[Summary]) -> Table:
-    """Return one row per cell and system, kvnode's with its ratios to the peers."""
-    table = Table(
-        title="Median of the rounds (least-greatest)", title_justify="left", box=box.SIMPLE_HEAD
-    )
+    """Return a table with one row per cell and system. kvnode's rows include its ratios to the other
+    systems.
+    """
+    table = Table(title="Median of the rounds (min-max)", title_justify="left", box=box.SIMPLE_HEAD)
     for heading in ("load", "target", "conns", "system"):
         table.add_column(heading, no_wrap=True)
     for heading in ("requests/s", "p50 ms", "p99 ms", "CPU us/request", "busy others"):
@@ -43,18 +43,24 @@ def throughput_table(summaries: Sequence[Summary]) -> Table:
         if last != cell:
             table.add_section()
         last = cell
-        ratios = "  ".join(f"{peer} {shown(found, 2)}" for peer, found in summary.ratios.items())
+        ratios = "  ".join(
+            f"{peer} {format_spread(found, 2)}" for peer, found in summary.ratios.items()
+        )
         table.add_row(
             *(cell.workload, cell.target, str(cell.connections), summary.system),
-            *(shown(summary.per_s), shown(summary.p50_ms, 2), shown(summary.p99_ms, 2)),
-            *(middle(summary.cpu_us), middle(summary.foreign_cpu, 2)),
+            *(
+                format_spread(summary.per_s),
+                format_spread(summary.p50_ms, 2),
+                format_spread(summary.p99_ms, 2),
+            ),
+            *(format_median(summary.cpu_us), format_median(summary.foreign_cpu, 2)),
             f"{ratios}{'  VOID: ' + str(len(summary.voids)) if summary.voids else ''}".strip(),
         )
     return table
 
 
 def memory_table(rows: Sequence[Mapping[str, Any]]) -> Table:
-    """Return resident memory per node, fresh and loaded."""
+    """Return a table of resident memory per node, before and after loading keys."""
     table = Table(
         title="Resident memory per node, MiB (leader first)",
         title_justify="left",
@@ -86,7 +92,7 @@ def _mebibytes(nodes: Sequence[Mapping[str, int]], field: str) -> str:
 
 
 def fact_lines(report: Mapping[str, Any]) -> list[str]:
-    """Return the machine, the versions, the disk and what idle clusters cost, a line each."""
+    """Return lines that describe the machine, the versions, the disk and the CPU usage of idle clusters."""
     facts = report["facts"]
     sync = facts["fdatasync_ms"]
     lines = [
@@ -98,12 +104,12 @@ def fact_lines(report: Mapping[str, Any]) -> list[str]:
     ]
     if idle := report["idle_cpu_percent"]:
         text = ", ".join(f"{name} {percent:.1f} %" for name, percent in idle.items())
-        lines.append(f"processor time of idle clusters, of one core: {text}")
+        lines.append(f"CPU usage of idle clusters, relative to one core: {text}")
     return lines
 
 
 def print_report(report: Mapping[str, Any], summaries: Sequence[Summary]) -> None:
-    """Print the facts, the tables and every reason for which a measurement is void."""
+    """Print the machine's details, the tables, the reasons for void measurements, and any failures."""
     console = Console(width=_WIDTH, highlight=False, markup=False)
     for line in fact_lines(report):
         console.print(line)
@@ -119,7 +125,7 @@ def print_report(report: Mapping[str, Any], summaries: Sequence[Summary]) -> Non
 
 
 def markdown(report: Mapping[str, Any], summaries: Sequence[Summary]) -> str:
-    """Return the same for docs/reference/benchmarks.md, with the command that made it."""
+    """Return the report as Markdown for docs/reference/benchmarks.md, with the command that produced it."""
     lines = [f"`{report['command']}`", "", *(f"- {line}" for line in fact_lines(report)), ""]
     lines += _markdown_table(throughput_table(summaries))
     lines += ["", "Resident memory per node in MiB, leader first:", ""]
@@ -128,7 +134,7 @@ def markdown(report: Mapping[str, Any], summaries: Sequence[Summary]) -> str:
 
 
 def _markdown_table(table: Table) -> list[str]:
-    """Return a table's cells, which are plain strings, between bars."""
+    """Return the Markdown lines of a table whose cells are plain strings."""
     columns = [[str(cell) for cell in column.cells] for column in table.columns]
     aligned = ["---:" if column.justify == "right" else "---" for column in table.columns]
     rows = [[str(column.header) for column in table.columns], aligned, *zip(*columns, strict=True)]

@@ -1,7 +1,7 @@
 """Compare kvnode with etcd and Consul on this machine: `python benchmarks/run.py --help`.
 
-Reads as the story of one run: start all clusters, take turns under load, measure memory on fresh
-clusters, write everything down. Progress goes to stderr, the tables to stdout, the raw figures to JSON.
+A run starts all clusters, loads them one at a time, and then measures memory on fresh clusters.
+Progress goes to stderr, the tables to stdout, and the raw results to a JSON file.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import facts, report
 from benchmarks.processes import HarnessError
+from benchmarks.rounds import WARM_UP_S, WORKLOADS, Options, Run, cells, measure_memory, say
 from benchmarks.stats import Sample, summarize
 from benchmarks.systems import ROOT, SYSTEMS, running
-from benchmarks.turns import WARM_UP_S, WORKLOADS, Options, Run, cells, measure_memory, say
 
 MEASURED = (*WORKLOADS, "memory")
 TARGETS = ("leader", "any")
@@ -38,7 +38,7 @@ def _names(allowed: Sequence[str]) -> Any:
     def parse(text: str) -> tuple[str, ...]:
         names = tuple(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
         if not names or not set(names) <= set(allowed):
-            raise argparse.ArgumentTypeError(f"a list out of {','.join(allowed)}")
+            raise argparse.ArgumentTypeError(f"expected one or more of {','.join(allowed)}")
         return names
 
     return parse
@@ -48,40 +48,50 @@ def _numbers(text: str) -> tuple[int, ...]:
     try:
         numbers = tuple(int(part) for part in text.split(","))
     except ValueError as error:
-        raise argparse.ArgumentTypeError("a list of numbers") from error
+        raise argparse.ArgumentTypeError("expected comma-separated integers") from error
     if min(numbers) < 1:
-        raise argparse.ArgumentTypeError("numbers from 1")
+        raise argparse.ArgumentTypeError("each number must be at least 1")
     return numbers
 
 
 def parse_options(argv: Sequence[str]) -> Options:
-    """Return the options; prints usage and exits with 2 when they are wrong."""
+    """Parse the command line. On invalid options, print the usage and exit with code 2."""
     parser = argparse.ArgumentParser(
         prog="benchmarks/run.py", description=(__doc__ or "").splitlines()[0]
     )
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H%M%SZ")
     add = parser.add_argument
     add("--quick", action="store_true", help="two rounds of 2 s at 1 and 32 connections")
-    add("--systems", type=_names(tuple(SYSTEMS)), default=tuple(SYSTEMS), help="a,b,c")
+    add("--systems", type=_names(tuple(SYSTEMS)), default=tuple(SYSTEMS), help="kvnode,etcd,consul")
     add("--only", type=_names(MEASURED), default=MEASURED, help="put,get,memory")
     add("--targets", type=_names(TARGETS), default=("leader",), help="leader,any")
     add("--connections", type=_numbers, help="default 1,32,128")
-    add("--seconds", type=int, help="per measurement; default 4")
+    add("--seconds", type=int, help="duration of each measurement; default 4")
     add("--rounds", type=int, help="default 5")
-    add("--keys", type=int, default=10_000, help="key space of put and get; default %(default)s")
-    add("--memory-keys", type=int, help="keys loaded for the memory figures; default 100000")
+    add(
+        "--keys",
+        type=int,
+        default=10_000,
+        help="number of keys for put and get; default %(default)s",
+    )
+    add("--memory-keys", type=int, help="keys loaded to measure memory; default 100000")
     add(
         "--idle-peers",
         choices=("run", "stop"),
         default="run",
-        help="the systems not under load: leave them idle, or SIGSTOP them (default %(default)s)",
+        help="leave the systems that are not under load running, or SIGSTOP them (default %(default)s)",
     )
     add(
         "--by-lease",
         action="store_true",
-        help="get in the mode in which the leader asks nobody: Consul's default, kvnode's read_mode = lease",
+        help="use lease-based reads (Consul's default, and read_mode = lease in kvnode)",
     )
-    add("--data-dir", type=Path, default=ROOT / ".cache/bench", help="on the disk to measure")
+    add(
+        "--data-dir",
+        type=Path,
+        default=ROOT / ".cache/bench",
+        help="directory on the disk under test",
+    )
     add("--json", type=Path, default=ROOT / f"benchmarks/results/{started}.json")
     given = parser.parse_args(argv)
     quick = given.quick
@@ -100,27 +110,29 @@ def parse_options(argv: Sequence[str]) -> Options:
         json=given.json,
     )
     if min(options.seconds, options.rounds) < 1:
-        parser.error("--seconds and --rounds start at 1")
+        parser.error("--seconds and --rounds must be at least 1")
     if options.keys < 4 * max(options.connections):
-        parser.error("--keys must be at least four times the connections")
+        parser.error("--keys must be at least four times the number of connections")
     return options
 
 
 def _present(names: Sequence[str]) -> dict[str, str]:
-    """Return the versions of the systems that are on this machine, saying which are not."""
+    """Return the versions of the installed systems, and report the missing ones."""
     hints = {"consul": " (benchmarks/get_consul.sh fetches one)"}
     versions = {}
     for name in names:
         version = SYSTEMS[name].version()
         if version is None:
-            say(f"{name} is not here: skipped{hints.get(name, '')}")
+            say(f"{name} is not installed, skipping it{hints.get(name, '')}")
         else:
             versions[name] = version
     return versions
 
 
 def benchmark(options: Options, raw: dict[str, Any]) -> list[Sample]:
-    """Measure everything asked for; ``raw`` is filled as it goes and holds what there is on failure."""
+    """Run the selected measurements. ``raw`` is filled incrementally, so it keeps partial results on
+    failure.
+    """
     todo = cells(options)
     kinds = [SYSTEMS[name] for name in raw["facts"]["versions"] if name in SYSTEMS]
     per_cell = len(kinds) * (options.rounds * options.seconds + WARM_UP_S)
@@ -152,18 +164,20 @@ def benchmark(options: Options, raw: dict[str, Any]) -> list[Sample]:
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:
-    """Turn SIGTERM into the exception that Ctrl-C raises, so that every clean-up runs."""
+    """Handle SIGTERM like Ctrl-C, so that all cleanup runs."""
     raise KeyboardInterrupt
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run, print, write JSON. Returns 0, or 1 when something failed or a measurement is void."""
+    """Run the benchmark and report the results. Returns 1 if a step failed or a measurement is void,
+    else 0.
+    """
     options = parse_options(argv)
     signal.signal(signal.SIGTERM, _interrupt)
     options.data_dir.mkdir(parents=True, exist_ok=True)
     versions = _present(options.systems)
     if not versions or (cells(options) and shutil.which("wrk") is None):
-        say("nothing to measure: no system is here" if not versions else "wrk is not here")
+        say("none of the systems is installed" if not versions else "wrk is not installed")
         return 1
     raw: dict[str, Any] = {
         "schema": 1,
@@ -177,7 +191,7 @@ def main(argv: Sequence[str]) -> int:
         "failures": [],
     }
     if raw["facts"]["file_system"] in ("tmpfs", "ramfs"):
-        say("WARNING: the data directory is in memory: syncs cost nothing there; see --data-dir")
+        say("WARNING: the data directory is in memory, where syncs cost nothing; see --data-dir")
     samples: list[Sample] = []
     try:
         samples = benchmark(options, raw)
@@ -188,7 +202,7 @@ def main(argv: Sequence[str]) -> int:
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(raw, indent=1))
     report.print_report(raw, summaries)
-    say(f"raw figures: {options.json}")
+    say(f"raw results: {options.json}")
     return 1 if raw["failures"] or any(sample.void for sample in samples) else 0
 
 
@@ -196,5 +210,5 @@ if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:
-        say("interrupted; everything that was started has been stopped")
+        say("interrupted; all child processes have been stopped")
         sys.exit(130)

@@ -1,12 +1,14 @@
-"""What large requests cost, and what others notice of them, by the number of keys.
+"""Measure the cost of large requests, and their effect on other clients, by number of keys.
 
     python benchmarks/scale.py [--keys 1000,100000] [--value-bytes 100] [--watchers 10,10000]
 
-For each number of keys three fresh nodes are filled and measured: processor time of an ordinary put and get,
-in turns with a cluster of 1,000 keys; memory, a restart, and every kind of request whose work grows with the
-data or with the clients. During each, another process asks all nodes for their health, writes and reads, and
-notes the slowest answer of each kind, and the slowest sync of the disk itself. A node's most memory is
-noted too, and how many long turns the nodes have counted. A step that fails is noted, and the next follows.
+For each number of keys, the script fills three fresh nodes. It measures the CPU time of a put and a get
+relative to a cluster of 1,000 keys, the memory usage, the restart time, and every kind of request whose
+cost grows with the data or the number of clients.
+
+During each of these steps, a separate process sends health checks, writes and reads to all nodes, and
+records the highest latency of each kind and of a raw disk sync. Peak memory and the number of
+event-loop stalls are recorded too. A failed step is reported, and the run continues.
 """
 
 from __future__ import annotations
@@ -32,51 +34,54 @@ from random import Random
 from threading import Thread
 from typing import Any
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.loader import load
 from benchmarks.processes import HarnessError
+from benchmarks.rounds import say
 from benchmarks.systems import NODES, ROOT, call, running
-from benchmarks.turns import say
 from benchmarks.waiting import Client, ManyKvnode, measure_wakes, raise_file_limit
 
 _PER_TXN = 64
 _LOCKS = 10_000
-"""Held by one session."""
+"""Number of locks held by one session."""
 _SERVICES = 1_000
-"""On one node, with a check each."""
+"""Number of services on one node, each with one check."""
 _COPIED = 5_000
-"""Keys with a time to live: as many as one copy takes."""
+"""Number of keys with a TTL that are moved, which is the limit for one copy or move."""
 _FOLLOWERS = 2_000
-"""Clients that follow a prefix of 100 keys."""
-_CROWD = 2_000
-"""Clients that put and get at the same time."""
+"""Number of clients that watch a prefix of 100 keys."""
+_CONCURRENT_CLIENTS = 2_000
+"""Number of clients that put and get concurrently."""
 _STEADY_S = 5
-"""For how long their keys change, and one client sends large values."""
+"""Duration of the steps that write at a steady rate."""
 _PAGE = 100_000
-"""Keys in one answer to a list."""
+"""Keys per page of a list."""
 _OPERATIONS = 10_000
-"""Puts, or gets, in a row."""
+"""Number of consecutive puts or gets in one round."""
 _ROUNDS = 10
-"""Of both, from which the cost of one is taken."""
+"""Number of rounds over which the cost of a put or get is averaged."""
 _PROOFS = {"PUT": "true", "GET": "ModifyIndex"}
-"""What their answers contain."""
-_FEW = 1_000
-"""Keys of the cluster that costs are compared with."""
+"""The string that a successful response contains, by method."""
+_BASELINE_KEYS = 1_000
+"""Number of keys in the baseline cluster."""
 _HISTORY = 110_000
-"""Writes after which the history is full. From then on each write also makes a node forget one, so costs are
-measured after that many, however few keys there are."""
+"""Number of writes that fills the history.
+
+From then on, every write also evicts a revision, so costs are always measured after at least this many
+writes.
+"""
 _PAUSE_S = 0.02
 _AFTER_S = 1.0
 _TIMEOUT_S = 600.0
 _READY_S = 120.0
-_CALM = 0.1
-"""Of a core, for all nodes: what they take when nobody asks, and the engine has sorted what was written."""
+_IDLE_CORES = 0.1
+"""CPU usage of all nodes, in cores, below which the cluster counts as idle and compaction as finished."""
 
 
 class LargeKvnode(ManyKvnode):
-    """Takes back an archive of a million values of a kilobyte."""
+    """A cluster that can restore a snapshot of a million 1 kB values."""
 
     def _argv(self, node: int) -> Sequence[str]:
         return [*super()._argv(node), f"--upload-bytes-max={4 << 30}"]
@@ -84,7 +89,7 @@ class LargeKvnode(ManyKvnode):
 
 @dataclass(slots=True)
 class Step:
-    """One large request, and what others saw meanwhile."""
+    """The results of one large request, including the latency that other clients saw during it."""
 
     name: str
     took_s: float = 0.0
@@ -93,16 +98,18 @@ class Step:
     failed: int = 0
     elections: int = 0
     long_turns: int = 0
-    """In which a node worked for more than 10 ms, of all nodes."""
+    """Number of event-loop iterations with more than 10 ms of work, summed over all nodes."""
     error: str = ""
-    """Why the large request itself has failed."""
+    """The error of the large request itself, if it failed."""
 
 
-# --- the others: a process of its own, so that its answers do not wait for this one ----------------------
+# --- latency probe: a separate process, so that the load generator cannot delay it -----------------------
 
 
-def sync_for_ever(path: Path, slowest: dict[str, float]) -> None:
-    """Note the slowest sync of a file beside the nodes' own: no write can be quicker than the disk."""
+def probe_syncs(path: Path, slowest: dict[str, float]) -> None:
+    """Record the slowest sync of a file on the nodes' disk, which is a lower bound on the worst write
+    latency.
+    """
     with path.open("wb", buffering=0) as file:
         while True:
             began = time.monotonic()
@@ -112,12 +119,14 @@ def sync_for_ever(path: Path, slowest: dict[str, float]) -> None:
             time.sleep(_PAUSE_S)
 
 
-def ask_for_ever(urls: Sequence[str], directory: Path, pipe: Connection) -> None:
-    """Ask each node for its health, for a write and for a read in turn, until told to report."""
+def probe_latency(urls: Sequence[str], directory: Path, pipe: Connection) -> None:
+    """Send a health check, a write and a read to each node in rotation, until the pipe requests the
+    results.
+    """
     slowest: dict[str, float] = {}
     failed = 0
     number = 0
-    Thread(target=sync_for_ever, args=(directory / "synced", slowest), daemon=True).start()
+    Thread(target=probe_syncs, args=(directory / "synced", slowest), daemon=True).start()
     pipe.send(None)
     while not pipe.poll(_PAUSE_S):
         number += 1
@@ -138,14 +147,16 @@ def ask_for_ever(urls: Sequence[str], directory: Path, pipe: Connection) -> None
 
 @contextmanager
 def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None]:
-    """Time what runs inside, with others at work beside it, and for a while after: nodes clean up then."""
+    """Time the block and append a `Step`. The latency probe runs a little longer, to cover the nodes'
+    cleanup.
+    """
     step = Step(name)
     urls = [cluster.url(node) for node in range(NODES)]
     call("PUT", f"{urls[0]}/v1/kv/others/0", b"x")
     ours, theirs = multiprocessing.Pipe()
     context = multiprocessing.get_context("spawn")
     others = context.Process(
-        target=ask_for_ever, args=(urls, cluster.directory, theirs), daemon=True
+        target=probe_latency, args=(urls, cluster.directory, theirs), daemon=True
     )
     others.start()
     ours.recv()
@@ -177,7 +188,9 @@ def take_peak_mib(cluster: ManyKvnode) -> int:
 
 
 def count_long_turns(urls: Sequence[str]) -> int:
-    """Return in how many turns the nodes have worked for more than 10 ms so far; 0.1.0 counts none."""
+    """Return the number of event-loop iterations so far with over 10 ms of work. Version 0.1.0 reports
+    none.
+    """
     text = "".join(call("GET", f"{url}/metrics", timeout_s=_READY_S).decode() for url in urls)
     pattern = r'kvnode_loop_turn_long_seconds_count\{cause="(?:work|garbage collection)"\} (\S+)'
     return round(sum(map(float, re.findall(pattern, text))))
@@ -187,7 +200,7 @@ def term_of(cluster: ManyKvnode) -> int:
     text = call("GET", cluster.url(cluster.leader()) + "/metrics").decode()
     found = re.search(r"^kvnode_raft_term(?:\{.*\})? (\S+)$", text, re.MULTILINE)
     if found is None:
-        raise HarnessError("the metrics do not name the term")
+        raise HarnessError("the metric kvnode_raft_term is missing")
     return int(float(found[1]))
 
 
@@ -195,7 +208,7 @@ def term_of(cluster: ManyKvnode) -> int:
 
 
 def transactions(keys: int, value_bytes: int, at_least: int = 0) -> Iterator[bytes]:
-    """Requests that write all keys, and again until they have written ``at_least`` so many."""
+    """Yield transactions that write all keys, repeating them until there are ``at_least`` writes."""
     writes = max(keys, at_least)
     rng = Random(writes)
     for first in range(0, writes, _PER_TXN):
@@ -207,7 +220,7 @@ def transactions(keys: int, value_bytes: int, at_least: int = 0) -> Iterator[byt
 
 
 def put(path: str, content: object) -> bytes:
-    """Return a request with a JSON body."""
+    """Return a PUT request with a JSON body."""
     body = json.dumps(content).encode()
     return b"PUT %b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b" % (
         *(path.encode(), len(body), body),
@@ -215,7 +228,7 @@ def put(path: str, content: object) -> bytes:
 
 
 def locks(session: str) -> Iterator[bytes]:
-    """Requests that lock many keys."""
+    """Yield transactions that lock `_LOCKS` keys with one session."""
     for first in range(0, _LOCKS, _PER_TXN):
         numbers = range(first, min(_LOCKS, first + _PER_TXN))
         lock = {"Verb": "lock", "Value": "", "Session": session}
@@ -223,7 +236,7 @@ def locks(session: str) -> Iterator[bytes]:
 
 
 def services() -> Iterator[bytes]:
-    """Requests that register a node with many services."""
+    """Yield requests that register `_SERVICES` services on one node."""
     node = {"Node": "many", "Address": "127.0.0.1"}
     for number in range(_SERVICES):
         service = {"ID": f"web-{number}", "Service": "web", "Port": number}
@@ -237,8 +250,10 @@ def services() -> Iterator[bytes]:
 
 
 def single(method: str, keys: int, value_bytes: int, number: int) -> Iterator[bytes]:
-    """Requests for one key each, scattered over all of them; others with each ``number``. No value is written
-    twice: of a few keys most would be, and a write that changes nothing costs less.
+    """Yield requests for single random keys, using ``number`` as the seed.
+
+    Values are random too. Otherwise most writes to a small store would change nothing, which is
+    cheaper.
     """
     rng = Random(number)
     for _ in range(_OPERATIONS):
@@ -252,8 +267,11 @@ def leader_port(cluster: ManyKvnode) -> int:
 
 
 def compare_costs(clusters: dict[ManyKvnode, int], value_bytes: int) -> dict[str, float]:
-    """Return the processor time of the first cluster for a put and for a get, in microseconds, and as a
-    multiple of the second one's. Each has so many keys. They take turns: the machine's speed changes.
+    """Return the first cluster's CPU time per put and get, in microseconds and relative to the second
+    cluster.
+
+    ``clusters`` maps each cluster to its number of keys. They alternate because the machine's speed
+    varies.
     """
     costs: dict[str, float] = {}
     for first, (method, proof) in enumerate(_PROOFS.items(), 1):
@@ -264,22 +282,22 @@ def compare_costs(clusters: dict[ManyKvnode, int], value_bytes: int) -> dict[str
                 load(leader_port(cluster), requests, proof, timeout_s=_TIMEOUT_S)
         if method == "PUT":
             for cluster in clusters:
-                until_calm(cluster)  # compaction is a cost of the puts, and none of the gets
-        spent, beside = (sum(cluster.cpu_s()) - before[cluster] for cluster in clusters)
+                wait_until_idle(cluster)  # charge compaction to the puts, not to the gets
+        spent, baseline = (sum(cluster.cpu_s()) - before[cluster] for cluster in clusters)
         costs[f"{method.lower()}_us"] = round(spent / _ROUNDS / _OPERATIONS * 1e6)
-        costs[f"{method.lower()}_ratio"] = round(spent / beside, 2)
+        costs[f"{method.lower()}_ratio"] = round(spent / baseline, 2)
     return costs
 
 
-def until_calm(cluster: ManyKvnode) -> None:
-    """Wait until the engines have sorted what was written: that work is no part of the next requests."""
+def wait_until_idle(cluster: ManyKvnode) -> None:
+    """Wait until compaction has finished, so that it does not distort the next measurement."""
     deadline = time.monotonic() + _READY_S
     while time.monotonic() < deadline:
         before = sum(cluster.cpu_s())
         time.sleep(1.0)
-        if sum(cluster.cpu_s()) - before < _CALM:
+        if sum(cluster.cpu_s()) - before < _IDLE_CORES:
             return
-    say("  the nodes are still at work; the next figures contain some of it")
+    say("  the nodes are still busy, which will inflate the next results")
 
 
 def curl(*arguments: str) -> None:
@@ -292,21 +310,23 @@ def curl(*arguments: str) -> None:
 
 
 def list_all(port: int, prefix: str) -> None:
-    """Read all keys below a prefix with their values, in pages: one answer holds 64 MiB at most."""
+    """Read all entries under a prefix in pages, because a response is limited to 64 MiB."""
     connection = HTTPConnection("127.0.0.1", port, timeout=_TIMEOUT_S)
     after: str | None = ""
     with closing(connection):
         while after is not None:
             connection.request("GET", f"/v1/kv/{prefix}?recurse&limit={_PAGE}&after={after}")
-            answer = connection.getresponse()
-            body = answer.read()
-            if answer.status != 200:
-                raise HarnessError(f"a list was answered with {answer.status}: {body[:200]!r}")
-            after = answer.headers["X-Kvnode-Next-After"]
+            response = connection.getresponse()
+            body = response.read()
+            if response.status != 200:
+                raise HarnessError(
+                    f"list request failed with status {response.status}: {body[:200]!r}"
+                )
+            after = response.headers["X-Kvnode-Next-After"]
 
 
-async def steadily(port: int, per_second: int, path: str, value_bytes: int) -> None:
-    """Write other values to a hundred keys in turn, each after the answer before."""
+async def write_steadily(port: int, per_second: int, path: str, value_bytes: int) -> None:
+    """Write random values to 100 keys in rotation, one request at a time, at a steady rate."""
     client, rng, began = await Client(port).open(), Random(0), time.monotonic()
     number = 0
     while time.monotonic() < began + _STEADY_S:
@@ -317,7 +337,7 @@ async def steadily(port: int, per_second: int, path: str, value_bytes: int) -> N
 
 
 async def follow_together(port: int) -> None:
-    """Many clients follow one list, which changes fifty times a second."""
+    """Have many clients watch one prefix that changes 50 times per second."""
 
     async def follow(client: Client) -> None:
         index = "1"
@@ -328,14 +348,14 @@ async def follow_together(port: int) -> None:
     clients = [await Client(port).open() for _ in range(_FOLLOWERS)]
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(follow(client)) for client in clients]
-        await steadily(port, 50, "/v1/kv/followed/", 100)
+        await write_steadily(port, 50, "/v1/kv/followed/", 100)
         for task, client in zip(tasks, clients, strict=True):
             task.cancel()
             client.close()
 
 
 def puts(prefix: str, count: int, query: str = "") -> Iterator[bytes]:
-    """Requests that write small keys, one each."""
+    """Yield requests that each write one small key."""
     return (put(f"/v1/kv/{prefix}{number}{query}", "v" * 98) for number in range(count))
 
 
@@ -348,7 +368,7 @@ def until_expired(url: str, prefix: str) -> None:
 
 
 def long_turns(cluster: ManyKvnode) -> Iterator[str]:
-    """What the nodes themselves say of their longest turns of work."""
+    """Yield the 12 longest event-loop stalls from the nodes' logs."""
     lines = [
         json.loads(line)
         for log in cluster.directory.glob("*.log")
@@ -372,7 +392,7 @@ def until_ready(url: str) -> None:
 
 
 def many_clients(cluster: ManyKvnode, port: int, watchers: Sequence[int]) -> list[Step]:
-    """Many who wait, and one who sends much."""
+    """Run the steps with many watchers, and the step with one high-volume writer."""
     steps: list[Step] = []
     for count in watchers:
         with observed(cluster, f"wake {count:,} watchers", steps):
@@ -381,12 +401,12 @@ def many_clients(cluster: ManyKvnode, port: int, watchers: Sequence[int]) -> lis
     with observed(cluster, f"{_FOLLOWERS:,} clients follow a list", steps):
         asyncio.run(follow_together(port))
     with observed(cluster, "one client writes 10 MB/s", steps):
-        asyncio.run(steadily(port, 20, "/v1/kv/large/", 500_000))
+        asyncio.run(write_steadily(port, 20, "/v1/kv/large/", 500_000))
     return steps
 
 
 def many_rows(cluster: ManyKvnode, port: int, url: str) -> list[Step]:
-    """Short requests that mean much work."""
+    """Run the steps in which a small request affects many rows."""
     steps: list[Step] = []
     call("PUT", f"{url}/v1/kv/mark", b"x")
     index = json.loads(call("GET", f"{url}/v1/kv/mark"))[0]["ModifyIndex"]
@@ -409,7 +429,7 @@ def many_rows(cluster: ManyKvnode, port: int, url: str) -> list[Step]:
 
 
 def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict[str, Any]:
-    """Fill a fresh cluster, then do everything to it once."""
+    """Fill a fresh cluster and run every step once."""
     leader = cluster.leader()
     port, url = cluster.http_ports[leader], cluster.url(leader)
     size: int = options.value_bytes
@@ -417,16 +437,21 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
     archive = cluster.directory / "archive.snap"
     with observed(cluster, "write all keys", steps):
         load(port, transactions(keys, size, _HISTORY), "Results", timeout_s=_TIMEOUT_S)
-    until_calm(cluster)
-    with observed(cluster, f"{_CROWD:,} clients get and put scattered keys", steps):
+    wait_until_idle(cluster)
+    with observed(cluster, f"{_CONCURRENT_CLIENTS:,} clients get and put scattered keys", steps):
         for number, (method, proof) in enumerate(reversed(_PROOFS.items())):
             requests = single(method, keys, size, number)
-            load(port, requests, proof, connections=_CROWD, timeout_s=_TIMEOUT_S)
-    until_calm(cluster)
+            load(port, requests, proof, connections=_CONCURRENT_CLIENTS, timeout_s=_TIMEOUT_S)
+    wait_until_idle(cluster)
     with running(LargeKvnode, options.data_dir) as few:
-        load(leader_port(few), transactions(_FEW, size, _HISTORY), "Results", timeout_s=_TIMEOUT_S)
-        until_calm(few)
-        costs = compare_costs({cluster: keys, few: _FEW}, size)
+        load(
+            leader_port(few),
+            transactions(_BASELINE_KEYS, size, _HISTORY),
+            "Results",
+            timeout_s=_TIMEOUT_S,
+        )
+        wait_until_idle(few)
+        costs = compare_costs({cluster: keys, few: _BASELINE_KEYS}, size)
     memory = [round(each.memory().resident / 1024) for each in cluster.processes]
     with observed(cluster, "list with values", steps):
         list_all(port, "big/")
@@ -445,7 +470,7 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
         curl("--request", "DELETE", f"{url}/v1/kv/big/?recurse")
         call("GET", f"{url}/v1/kv/big/?keys&limit=1")
     load(port, transactions(keys, size), "Results", timeout_s=_TIMEOUT_S)
-    until_calm(cluster)
+    wait_until_idle(cluster)
     with observed(cluster, "replace them in a transaction", steps):
         ops = [{"Verb": "delete-tree", "Key": "big/"}, {"Verb": "set", "Key": "big/00000000"}]
         body = json.dumps([{"KV": op} for op in ops]).encode()
@@ -465,9 +490,10 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
 
 
 def show(found: Sequence[dict[str, Any]]) -> str:
-    """Return a table of the costs by number of keys, and one of the steps."""
+    """Return two Markdown tables: the costs by number of keys, and the results of the steps."""
     lines = [
-        f"| keys | put, CPU µs | ratio to {_FEW:,} keys | get, CPU µs | ratio | memory MiB | restart s |",
+        f"| keys | put, CPU µs | ratio to {_BASELINE_KEYS:,} keys "
+        "| get, CPU µs | ratio | memory MiB | restart s |",
         "|---:|---:|---:|---:|---:|---:|---:|",
     ]
     for each in found:
@@ -501,7 +527,7 @@ def main(argv: Sequence[str]) -> int:
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H%M%SZ")
     parser.add_argument("--keys", type=numbers, default="1000,10000,100000")
     parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--watchers", type=numbers, default="10,10000", help="0: not measured")
+    parser.add_argument("--watchers", type=numbers, default="10,10000", help="0 skips this step")
     parser.add_argument("--data-dir", type=Path, default=ROOT / ".cache/bench")
     parser.add_argument(
         "--json", type=Path, default=ROOT / f"benchmarks/results/scale-{started}.json"

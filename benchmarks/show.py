@@ -1,7 +1,6 @@
-"""Show the figures of an earlier run again: `python benchmarks/show.py FILE.json [--markdown | --svg]`.
+"""Print the results of an earlier run: `python benchmarks/show.py FILE.json [--markdown | --svg]`.
 
-`--markdown` and `--svg` print what docs/reference/benchmarks.md holds, so that no figure is ever typed by
-hand.
+`--markdown` and `--svg` generate the tables and the chart of docs/reference/benchmarks.md.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.plot import plot
@@ -22,7 +21,7 @@ from benchmarks.stats import Cell, Sample, summarize
 
 
 def sample_from(row: Mapping[str, Any]) -> Sample:
-    """Return the sample that a measurement's JSON row holds; other members are left aside."""
+    """Build a sample from a measurement's JSON object, ignoring extra fields."""
     fields = {name: row[name] for name in Sample.__dataclass_fields__ if name != "cell"}
     return Sample(cell=Cell(**row["cell"]), **fields)
 
@@ -31,8 +30,8 @@ def main() -> int:
     """Read a results file and print its tables. Returns 0."""
     parser = argparse.ArgumentParser(prog="benchmarks/show.py")
     parser.add_argument("file", type=Path)
-    parser.add_argument("--markdown", action="store_true", help="for docs/reference/benchmarks.md")
-    parser.add_argument("--svg", action="store_true", help="for docs/reference/benchmarks.svg")
+    parser.add_argument("--markdown", action="store_true", help="print the tables as Markdown")
+    parser.add_argument("--svg", action="store_true", help="print the chart as SVG")
     given = parser.parse_args()
     raw = json.loads(given.file.read_text())
     summaries = summarize([sample_from(row) for row in raw["measurements"]])

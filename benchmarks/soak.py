@@ -1,13 +1,13 @@
-"""Everything at once, steadily, for an hour: where a node's memory, descriptors and threads end.
+"""Soak test: track the nodes' memory, file descriptors and threads under an hour of mixed load.
 
     python benchmarks/soak.py [--minutes 60] [--rate 200] [--set block_cache_bytes=4194304]
 
-Three fresh nodes with their default settings, and clients at each of them that write, read, list, watch,
-lock, count, register, fire events, follow feeds and read the history of 2,000 keys; 300 more only watch. A
-snapshot is saved each minute, and each tenth is restored. At the end the cluster is left alone, to see what
-it gives back.
+Three fresh nodes run with default settings and 2,000 keys. Clients of every node write, read, list,
+watch, lock, increment counters, register services, fire events, follow change feeds and read history.
+Another 300 clients only watch. A snapshot is saved every minute, and every tenth one is restored. At
+the end, the cluster idles to show which resources it releases.
 
-A table with a line for each minute is printed; its figures are the largest of the three nodes.
+The output is a table with one row per minute. Each value is the maximum over the three nodes.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.loader import load
 from benchmarks.processes import HarnessError
+from benchmarks.rounds import say
 from benchmarks.systems import NODES, ROOT, Kvnode, call, running
-from benchmarks.turns import say
 from benchmarks.waiting import Client
 
 _KEYS = 2000
@@ -41,12 +41,12 @@ _WATCHERS = 300
 _FOLLOW_S = 2.0
 _ARCHIVE_S = 60.0
 _RESTORE_EVERY = 10
-"""Minutes."""
+"""Minutes between snapshot restores."""
 _IDLE_MINUTES = 3
 
 
 class Configured(Kvnode):
-    """With some settings of its own."""
+    """A cluster with the extra settings given by ``--set``."""
 
     settings: Sequence[str] = ()
 
@@ -56,17 +56,17 @@ class Configured(Kvnode):
 
 
 class User:
-    """One client of one node, which does one thing after the other."""
+    """A client that sends sequential requests to one node."""
 
     def __init__(self, port: int, number: int) -> None:
         self.port = port
         self.random = Random(number)
         self.index = 0
-        """Of the newest answer that had one."""
+        """The latest X-Consul-Index that the client has received."""
         self._client: Client | None = None
 
     async def ask(self, method: str, target: str, body: bytes = b"", headers: str = "") -> bytes:
-        """Return the body of an answer; a connection that failed is replaced for the next one."""
+        """Send a request and return the response body. After a failure, the next request reconnects."""
         client = self._client or await Client(self.port).open()
         self._client = None
         try:
@@ -137,7 +137,7 @@ async def watch(user: User) -> None:
 
 
 async def follow(user: User) -> None:
-    """Follow a feed from a while ago, and leave it without a word."""
+    """Follow the change feed from a recent index, then disconnect abruptly."""
     reader, writer = await asyncio.open_connection("127.0.0.1", user.port)
     try:
         writer.write(f"GET /v1/watch/soak/?index={max(1, user.index - 100)} HTTP/1.1\r\n".encode())
@@ -151,7 +151,7 @@ async def follow(user: User) -> None:
 
 
 async def lock(user: User) -> None:
-    """Take a lock; every second session is left to its time to live."""
+    """Acquire a lock. Half of the sessions are left to expire."""
     answer = await user.ask("PUT", "/v1/session/create", b'{"TTL":"10s","LockDelay":"1s"}')
     session = json.loads(answer)["ID"]
     key = f"/v1/kv/locks/{user.random.randrange(100)}"
@@ -163,7 +163,7 @@ async def lock(user: User) -> None:
 
 
 async def register(user: User) -> None:
-    """Let an instance of a service come, look for it, and let it go."""
+    """Register a service instance, query its health, and deregister it."""
     name = f"web-{user.random.randrange(100)}"
     service = {"Name": "web", "ID": name, "Port": 80, "Check": {"TTL": "30s"}}
     await user.ask("PUT", "/v1/agent/service/register", json.dumps(service).encode())
@@ -181,7 +181,7 @@ async def look_around(user: User) -> None:
         await user.ask("GET", path)
 
 
-SHARES: dict[Callable[[User], Awaitable[None]], int] = {
+WEIGHTS: dict[Callable[[User], Awaitable[None]], int] = {
     put: 20,
     put_once: 8,
     put_for_a_while: 4,
@@ -198,14 +198,14 @@ SHARES: dict[Callable[[User], Awaitable[None]], int] = {
     fire: 2,
     look_around: 1,
 }
-"""How often each is done."""
+"""Relative frequency of each action."""
 
 
 class Load:
-    """The clients, at a common rate."""
+    """All clients of the soak test, which share one total rate."""
 
     def __init__(self, ports: Sequence[int], rate: float) -> None:
-        """``rate``: how many of `SHARES` are begun in a second."""
+        """Create the clients. ``rate`` is the total number of actions started per second."""
         self._users = [User(ports[number % len(ports)], number) for number in range(_CLIENTS)]
         self._watchers = [User(ports[number % len(ports)], number) for number in range(_WATCHERS)]
         self._pause_s = len(self._users) / rate
@@ -213,11 +213,13 @@ class Load:
         self.failed: Counter[str] = Counter()
 
     async def run(self) -> None:
-        """Go on until cancelled."""
+        """Generate load until cancelled."""
         await asyncio.gather(*map(self._work, self._users), *map(self._watch, self._watchers))
 
     async def _watch(self, user: User) -> None:
-        """Wait for changes of a key all the time, as most programs do: what waits for long grows old."""
+        """Watch a key continuously, as most applications do. Long waits age objects into older GC
+        generations.
+        """
         while True:
             try:
                 await user.ask("GET", f"/v1/kv/soak/remembered?index={user.index}")
@@ -226,7 +228,7 @@ class Load:
                 await asyncio.sleep(1.0)
 
     async def _work(self, user: User) -> None:
-        actions, weights = list(SHARES), list(SHARES.values())
+        actions, weights = list(WEIGHTS), list(WEIGHTS.values())
         while True:
             (action,) = user.random.choices(actions, weights)
             began = time.monotonic()
@@ -240,30 +242,30 @@ class Load:
 
 
 def archive(url: str, *, restore: bool) -> None:
-    """Save a snapshot, and perhaps put everything back as it was then."""
+    """Save a snapshot, and restore it if ``restore`` is set."""
     saved = call("GET", f"{url}/v1/snapshot", timeout_s=_ARCHIVE_S)
     if restore:
         call("PUT", f"{url}/v1/snapshot", saved, _ARCHIVE_S)
 
 
 def fill(port: int) -> None:
-    """Write every key, so that each read finds one."""
+    """Write every key, so that no read returns 404."""
     names = [*map(str, range(_KEYS)), "remembered"]
     request = "PUT /v1/kv/soak/{} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx"
     load(port, (request.format(name).encode() for name in names), "true", timeout_s=60.0)
 
 
-# --- what a node takes ------------------------------------------------------------------------------------
+# --- resource usage --- ------------------------------------------------------------------------------------
 
 
 def sample(cluster: Kvnode, node: int) -> dict[str, float]:
-    """Return a node's private memory and what it consists of, in MiB; its descriptors and threads."""
+    """Return a node's private memory with its breakdown in MiB, and its descriptor and thread counts."""
     process = cluster.processes[node]
     metrics = call("GET", f"{cluster.url(node)}/metrics").decode()
     parts = re.findall(r'^kvnode_memory_bytes{part="(\w+)"} (\S+)$', metrics, re.MULTILINE)
     arenas = re.findall(r"# arenas allocated current += +(\d+)", process.log.read_text())
     kept = {part.replace("_", " "): float(count) / 2**20 for part, count in parts}
-    log = kept.pop("log")  # among Python's objects, most of it
+    log = kept.pop("log")  # mostly included in the Python heap
     private, python = process.private_kib() / 1024, float(arenas[-1])
     return {
         "private": private,
@@ -277,9 +279,9 @@ def sample(cluster: Kvnode, node: int) -> dict[str, float]:
 
 
 async def soak(cluster: Kvnode, options: argparse.Namespace) -> None:
-    """Load the cluster for so many minutes, and print a line after each."""
-    everyone = Load(cluster.http_ports, options.rate)
-    working = asyncio.create_task(everyone.run())
+    """Load the cluster for ``options.minutes``, and print a row every minute."""
+    clients = Load(cluster.http_ports, options.rate)
+    working = asyncio.create_task(clients.run())
     began = time.monotonic()
     for minute in range(options.minutes + _IDLE_MINUTES + 1):
         samples = [await asyncio.to_thread(sample, cluster, node) for node in range(NODES)]
@@ -287,8 +289,8 @@ async def soak(cluster: Kvnode, options: argparse.Namespace) -> None:
         if minute == 0:
             print("| minute | done | failed |", " | ".join(most), "|")
             print("|---:|---:|---:|" + "---:|" * len(most))
-        failed = everyone.failed.total()
-        row = (minute, everyone.done, failed, *most.values())
+        failed = clients.failed.total()
+        row = (minute, clients.done, failed, *most.values())
         print("|", " | ".join(map(str, row)), "|", flush=True)
         if minute < options.minutes:
             url, restore = cluster.url(minute % NODES), minute % _RESTORE_EVERY == 5
@@ -296,18 +298,18 @@ async def soak(cluster: Kvnode, options: argparse.Namespace) -> None:
         elif minute == options.minutes:
             working.cancel()
         await asyncio.sleep(began + 60 * (minute + 1) - time.monotonic())
-    for problem, times in everyone.failed.most_common(20):
+    for problem, times in clients.failed.most_common(20):
         say(f"  {times} times {problem}")
 
 
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--minutes", type=int, default=60)
-    parser.add_argument("--rate", type=float, default=200.0, help="things done in a second")
-    parser.add_argument("--set", action="append", default=[], help="a setting of the nodes")
+    parser.add_argument("--rate", type=float, default=200.0, help="actions per second")
+    parser.add_argument("--set", action="append", default=[], help="node setting as NAME=VALUE")
     parser.add_argument("--data-dir", type=Path, default=ROOT / ".cache/bench")
     options = parser.parse_args(argv)
-    # A node then writes into its log how large Python's heap is, each time that it grows.
+    # This makes a node log the size of the Python heap whenever it grows.
     os.environ["PYTHONMALLOCSTATS"] = "1"
 
     def make(directory: Path) -> Configured:

@@ -1,4 +1,4 @@
-"""Medians, spreads and ratios. Pure."""
+"""Pure functions that summarize measurements as medians, ranges and ratios."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 
 class Cell(NamedTuple):
-    """What was measured, but not on which system."""
+    """A load that is applied to every system: workload, target and number of connections."""
 
     workload: str
     target: str
@@ -17,7 +17,7 @@ class Cell(NamedTuple):
 
 
 class Spread(NamedTuple):
-    """The median of the rounds, with the least and the greatest."""
+    """The median, minimum and maximum over all rounds."""
 
     median: float
     least: float
@@ -25,7 +25,7 @@ class Spread(NamedTuple):
 
     @classmethod
     def of(cls, figures: Sequence[float]) -> Spread:
-        """Summarize one figure per round; there must be one at least."""
+        """Summarize one value per round. There must be at least one."""
         assert figures
         return cls(median(figures), min(figures), max(figures))
 
@@ -41,9 +41,9 @@ class Sample:
     p50_ms: float
     p99_ms: float
     cpu_us: float
-    """Processor microseconds of all three nodes per request."""
+    """CPU time of all three nodes per request, in microseconds."""
     foreign_cpu: float
-    """Mean number of processors that others (neither systems, nor wrk) kept busy meanwhile."""
+    """Mean number of cores used during the measurement by processes other than the systems and wrk."""
     void: str | None = None
 
 
@@ -54,7 +54,7 @@ class Summary:
     cell: Cell
     system: str
     rounds: int
-    """That count."""
+    """Number of rounds that are not void."""
     voids: tuple[str, ...]
     per_s: Spread | None
     p50_ms: Spread | None
@@ -62,14 +62,17 @@ class Summary:
     cpu_us: Spread | None
     foreign_cpu: Spread | None
     ratios: Mapping[str, Spread]
-    """kvnode's throughput over this system's, by the peer's name; filled on kvnode's row only."""
+    """kvnode's throughput divided by that of each other system, by name. Empty except in kvnode's
+    summary.
+    """
 
 
 def ratio_spread(samples: Iterable[Sample], cell: Cell, system: str, peer: str) -> Spread | None:
-    """Return ``system``'s throughput over ``peer``'s, taken within each round, then summarized.
+    """Return the spread of the per-round ratios of ``system``'s throughput to ``peer``'s.
 
-    Rounds in which either is missing or void are left out; None when that leaves none. The median
-    of ratios, not the ratio of medians: what slowed both down in one round cancels out in it.
+    Rounds in which either is missing or void are skipped, and the result is None if no round remains.
+    The median of ratios, unlike the ratio of medians, cancels out a slowdown that affects both systems
+    in one round.
     """
     by_round: dict[int, dict[str, float]] = {}
     for sample in samples:

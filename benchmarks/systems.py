@@ -1,7 +1,7 @@
-"""The systems: how three nodes of each are started on loopback, and which of them leads.
+"""Starts three-node clusters of kvnode, etcd and Consul on loopback, and finds their leaders.
 
-Each runs with its own defaults, in particular for durability: kvnode, etcd and Consul all sync their
-log on a quorum before they acknowledge a write.
+Each system runs with its defaults. All three sync their log on a quorum before they acknowledge a
+write.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ ROOT = Path(__file__).resolve().parents[1]
 CONSUL_CACHE = ROOT / ".cache/consul/root/usr/bin/consul"
 NODES = 3
 START_TIMEOUT_S = 60.0
-Some = TypeVar("Some", bound="Cluster")
+ClusterT = TypeVar("Some", bound="Cluster")
 
 
 def call(method: str, url: str, body: bytes = b"", timeout_s: float = 10.0) -> bytes:
-    """Return the body of an HTTP answer.
+    """Send an HTTP request and return the response body.
 
     Raises:
-        OSError: not reached, timed out, or a status of 400 and above.
+        OSError: The connection failed or timed out, or the status is 400 or above.
     """
     request = urllib.request.Request(url, data=body or None, method=method)
-    with urllib.request.urlopen(request, timeout=timeout_s) as answer:
-        return bytes(answer.read())
+    with urllib.request.urlopen(request, timeout=timeout_s) as response:
+        return bytes(response.read())
 
 
 @contextmanager
-def running(make: Callable[[Path], Some], data_dir: Path) -> Iterator[Some]:
-    """Start a cluster in a new folder of ``data_dir``; both are gone at the end."""
+def running(make: Callable[[Path], ClusterT], data_dir: Path) -> Iterator[ClusterT]:
+    """Run a cluster in a new subdirectory of ``data_dir``. On exit, stop it and delete the subdirectory."""
     data_dir.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(dir=data_dir))
     cluster = make(directory)
@@ -59,15 +59,16 @@ def running(make: Callable[[Path], Some], data_dir: Path) -> Iterator[Some]:
 
 
 class Cluster(ABC):
-    """Three running nodes of one system. `start` first, `stop` always."""
+    """Three nodes of one system. Call `start` first, and always call `stop`, even if `start` fails."""
 
     name: str
     dialect: Dialect
 
     def __init__(self, directory: Path, *, by_lease: bool = False) -> None:
-        """Choose ports; nothing runs and nothing is written before `start`.
+        """Choose ports. Nothing is started or written until `start`.
 
-        `by_lease`: the leader of kvnode and of Consul answers reads without asking the others.
+        With `by_lease`, kvnode and Consul serve reads under a leader lease, without contacting a
+        quorum.
         """
         self.by_lease = by_lease
         if by_lease and isinstance(self.dialect, ConsulDialect):
@@ -84,24 +85,26 @@ class Cluster(ABC):
     @classmethod
     @abstractmethod
     def version(cls) -> str | None:
-        """Return the version of what would be started; None when it is not on this machine."""
+        """Return the system's version, or None if it is not installed."""
 
     @abstractmethod
     def _argv(self, node: int) -> Sequence[str]:
-        """Return the command line of one node; its data belong in ``self.data(node)``."""
+        """Return the command line of one node, which must store its data in ``self.data(node)``."""
 
     @abstractmethod
     def _find_leader(self) -> int | None:
-        """Return the leader's number. Raises OSError or ValueError while a node cannot say."""
+        """Return the leader's node number or None. Raises OSError or ValueError while a node is not
+        ready.
+        """
 
     def data(self, node: int) -> Path:
         return self.directory / f"node-{node}"
 
     def start(self) -> None:
-        """Start all nodes and wait until they have a leader that answers a linearizable read.
+        """Start all nodes and wait until the leader serves a linearizable read.
 
         Raises:
-            HarnessError: a node ended, or no leader within `START_TIMEOUT_S`.
+            HarnessError: A node exited, or there was no leader within `START_TIMEOUT_S`.
         """
         self.directory.mkdir(parents=True)
         for node in range(NODES):
@@ -118,7 +121,7 @@ class Cluster(ABC):
         return Process(f"{self.name}-{node}", self._argv(node), log=log, cwd=ROOT, env=env)
 
     def restart(self, node: int) -> None:
-        """Stop a node and start it on the same data; does not wait until it is ready."""
+        """Restart a node on its existing data, without waiting until it is ready."""
         self.processes[node].stop()
         self.processes[node] = self._start_node(node)
 
@@ -130,13 +133,13 @@ class Cluster(ABC):
         return f"http://127.0.0.1:{self.http_ports[node]}"
 
     def leader(self, timeout_s: float = 30.0) -> int:
-        """Return the number of the leader that the nodes name, waiting for one.
+        """Wait for a leader and return its node number.
 
         Raises:
-            HarnessError: a node ended, or none was named within ``timeout_s``.
+            HarnessError: A node exited, or there was no leader within ``timeout_s``.
         """
         deadline = time.monotonic() + timeout_s
-        problem = "none is named"
+        problem = "the nodes report no leader"
         while time.monotonic() < deadline:
             for process in self.processes:
                 process.check_alive()
@@ -157,20 +160,22 @@ class Cluster(ABC):
         )
 
     def _await_read(self, timeout_s: float) -> None:
-        """Wait until the leader answers a linearizable read."""
+        """Wait until the leader serves a linearizable read."""
         deadline = time.monotonic() + timeout_s
         while True:
             try:
                 self.read_all(self.leader(timeout_s))
             except (OSError, ValueError) as error:
                 if time.monotonic() > deadline:
-                    raise HarnessError(f"{self.name}: the leader does not read: {error}") from error
+                    raise HarnessError(
+                        f"{self.name}: the leader does not serve reads: {error}"
+                    ) from error
                 time.sleep(0.2)
             else:
                 return
 
     def read_all(self, node: int) -> dict[str, bytes]:
-        """Return every benchmark key with its value, by one linearizable listing."""
+        """Return all benchmark keys with their values, using one linearizable list request."""
         method, path, body = self.dialect.listing()
         try:
             return self.dialect.parse_listing(call(method, self.url(node) + path, body, 30.0))
@@ -192,7 +197,9 @@ class Cluster(ABC):
 
 
 def _first_match(argv: Sequence[str], pattern: str) -> str | None:
-    """Return the groups of ``pattern`` in what a command prints; None when it cannot be run."""
+    """Return the groups that ``pattern`` matches in a command's output, or None if it cannot run or
+    match.
+    """
     try:
         done = subprocess.run(
             argv, capture_output=True, text=True, timeout=20, cwd=ROOT, check=False
@@ -204,8 +211,8 @@ def _first_match(argv: Sequence[str], pattern: str) -> str | None:
 
 
 class Kvnode(Cluster):
-    """Three `python -m kvnode agent` processes, by the running interpreter: of this checkout, or of the
-    compiled build that PYTHONPATH names.
+    """Three `python -m kvnode agent` processes, from this checkout or from a compiled build on
+    PYTHONPATH.
     """
 
     name = "kvnode"
@@ -232,7 +239,7 @@ class Kvnode(Cluster):
 
 
 class Etcd(Cluster):
-    """Three members of a static etcd cluster, spoken to through the JSON gateway."""
+    """A static three-member etcd cluster, accessed through the JSON gateway."""
 
     name = "etcd"
     dialect = EtcdDialect()
@@ -263,14 +270,16 @@ class Etcd(Cluster):
 
 
 class Consul(Cluster):
-    """Three Consul servers; `get_consul.sh` fetches one where the machine has none."""
+    """Three Consul servers. `get_consul.sh` downloads Consul if it is not installed."""
 
     name = "consul"
     dialect = ConsulDialect()
 
     @staticmethod
     def binary() -> str | None:
-        """Return CONSUL_BIN, or what is on PATH, or what `get_consul.sh` has put in the cache."""
+        """Return the Consul executable from CONSUL_BIN, PATH or the cache of `get_consul.sh`, in that
+        order.
+        """
         cached = str(CONSUL_CACHE) if CONSUL_CACHE.exists() else None
         return os.environ.get("CONSUL_BIN") or shutil.which("consul") or cached
 
@@ -301,7 +310,7 @@ class Consul(Cluster):
         path = self.directory / f"node-{node}.json"
         path.write_text(json.dumps(config))
         binary = self.binary()
-        assert binary is not None, "version() said that there is one"
+        assert binary is not None, "version() must have found the executable"
         return [binary, "agent", f"-config-file={path}"]
 
     def _find_leader(self) -> int | None:
@@ -309,15 +318,15 @@ class Consul(Cluster):
 
 
 def _leader_by_peer_port(cluster: Cluster) -> int | None:
-    """Return the node whose peer port `/v1/status/leader` names; every node must name the same."""
-    answers = {
+    """Return the leader according to `/v1/status/leader`, or None unless all nodes report the same one."""
+    leaders = {
         json.loads(call("GET", cluster.url(node) + "/v1/status/leader")) for node in range(NODES)
     }
-    if len(answers) != 1:
+    if len(leaders) != 1:
         return None
-    port = answers.pop().rpartition(":")[2]
+    port = leaders.pop().rpartition(":")[2]
     return cluster.peer_ports.index(int(port)) if port else None
 
 
 SYSTEMS: dict[str, type[Cluster]] = {system.name: system for system in (Kvnode, Etcd, Consul)}
-"""In the order in which a round visits them. kvnode first: the others are its peers."""
+"""The systems by name, in the order of the first round. kvnode is compared with the others."""

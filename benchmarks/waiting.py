@@ -1,11 +1,11 @@
-"""Those who wait: how fast watchers wake, how many a node holds, how fast a lock changes hands.
+"""Measure blocking queries: wake-up latency, watchers per node, and lock handover time.
 
     python benchmarks/waiting.py [--systems kvnode,consul] [--watchers 1000] [--parked 20000] [--rounds 5]
 
-kvnode beside Consul, in turns, one client for both, everything at the leader; transactions a second besides.
-A watcher is a connection with a blocking query parked on it. *Woken* counts from when the write was sent
-until the watcher's answer arrived, so the write itself and the client's own work (the same for both)
-are in it.
+kvnode and Consul are measured alternately with the same client, which sends all requests to the leader.
+Transaction throughput is measured too. A watcher is a connection with a pending blocking query. Wake-up
+latency runs from sending the write to receiving the watcher's response, so it includes the write and
+the client's own overhead, which is the same for both systems.
 """
 
 from __future__ import annotations
@@ -23,37 +23,37 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-if __name__ == "__main__":  # run as a file: the package is found from the repository's root
+if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.processes import HarnessError
+from benchmarks.rounds import say
 from benchmarks.systems import ROOT, Cluster, Consul, Kvnode, running
-from benchmarks.turns import say
 
 CONNECTIONS_MAX = 100_000
 TXN_CONNECTIONS = 32
 TXN_S = 3.0
-_ANSWER_S = 120.0
-_AT_ONCE = 200
-"""Connections that are opened at a time."""
+_RESPONSE_TIMEOUT_S = 120.0
+_CONNECT_BATCH = 200
+"""Number of connections that are opened concurrently."""
 
 
 class ManyKvnode(Kvnode):
-    """With its bound on connections out of the way."""
+    """A kvnode cluster with a raised connection limit."""
 
     def _argv(self, node: int) -> Sequence[str]:
         return [*super()._argv(node), f"--http-connections-max={CONNECTIONS_MAX}"]
 
 
 class ManyConsul(Consul):
-    """The same."""
+    """A Consul cluster with a raised per-client connection limit."""
 
     def _argv(self, node: int) -> Sequence[str]:
         argv = super()._argv(node)
         path = self.directory / f"node-{node}.json"
         config = json.loads(path.read_text())
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        # It refuses to start with more than it could have.
+        # Consul does not start if this exceeds the file descriptor limit.
         config["limits"] = {"http_max_conns_per_client": min(CONNECTIONS_MAX, files - 200)}
         path.write_text(json.dumps(config))
         return argv
@@ -63,7 +63,7 @@ SYSTEMS: dict[str, type[Cluster]] = {"kvnode": ManyKvnode, "consul": ManyConsul}
 
 
 class Client:
-    """One connection to one node."""
+    """A minimal HTTP client with one connection to one node."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -75,20 +75,20 @@ class Client:
         return self
 
     def send(self, method: str, target: str, body: bytes = b"", headers: str = "") -> None:
-        """Send a request; ``headers`` are further ones, each with its line end."""
+        """Send a request. ``headers`` holds extra header lines, each ending with CRLF."""
         assert self._writer is not None
         head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\n{headers}"
         self._writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
 
     async def answer(self) -> tuple[dict[str, str], bytes]:
-        """Read one answer.
+        """Read one response and return its headers and body.
 
         Raises:
-            HarnessError: It is an error, or none came.
+            HarnessError: The status is not 200, or no response arrived.
         """
         assert self._reader is not None
         try:
-            async with asyncio.timeout(_ANSWER_S):
+            async with asyncio.timeout(_RESPONSE_TIMEOUT_S):
                 head = (await self._reader.readuntil(b"\r\n\r\n")).decode("latin-1")
                 status, *lines = head[:-4].split("\r\n")
                 headers = {
@@ -97,7 +97,7 @@ class Client:
                 }
                 body = await self._reader.readexactly(int(headers["content-length"]))
         except (OSError, EOFError, TimeoutError) as error:
-            raise HarnessError(f"no answer: {error!r}") from error
+            raise HarnessError(f"no response: {error!r}") from error
         if not status.startswith("HTTP/1.1 200"):
             raise HarnessError(f"{status}: {body[:200]!r}")
         return headers, body
@@ -114,7 +114,7 @@ class Client:
 
 
 async def watchers(port: int, key: str, count: int) -> list[Client]:
-    """Park blocking queries on a key, as many as the node takes up to ``count``."""
+    """Start ``count`` blocking queries on a key, or fewer if the node stops accepting connections."""
     writer = await Client(port).open()
     await writer.ask("PUT", f"/v1/kv/{key}", b"first")
     headers, _ = await writer.ask("GET", f"/v1/kv/{key}")
@@ -122,7 +122,7 @@ async def watchers(port: int, key: str, count: int) -> list[Client]:
     target = f"/v1/kv/{key}?index={headers['x-consul-index']}&wait=10m"
     parked: list[Client] = []
     while len(parked) < count:
-        some = [Client(port) for _ in range(min(_AT_ONCE, count - len(parked)))]
+        some = [Client(port) for _ in range(min(_CONNECT_BATCH, count - len(parked)))]
         opened = await asyncio.gather(*(each.open() for each in some), return_exceptions=True)
         parked += [each for each in opened if isinstance(each, Client)]
         for each in opened:
@@ -134,7 +134,7 @@ async def watchers(port: int, key: str, count: int) -> list[Client]:
 
 
 async def wake(port: int, parked: list[Client], key: str, value: bytes) -> list[float]:
-    """Write once; return each watcher's time to its answer, s."""
+    """Write the key once, and return each watcher's wake-up latency in seconds."""
     writer = await Client(port).open()
 
     async def woken(each: Client) -> float:
@@ -154,7 +154,7 @@ async def measure_wakes(port: int, count: int, number: int) -> list[float]:
     parked = await watchers(port, key, count)
     try:
         if len(parked) < count:
-            raise HarnessError(f"only {len(parked)} of {count} watchers were taken")
+            raise HarnessError(f"only {len(parked)} of {count} watchers could connect")
         await settle(port)
         return await wake(port, parked, key, b"second")
     finally:
@@ -163,7 +163,7 @@ async def measure_wakes(port: int, count: int, number: int) -> list[float]:
 
 
 async def settle(port: int) -> None:
-    """Wait until what was sent before has been read: a request of a new connection comes after it."""
+    """Wait until the node has read the earlier requests, by completing one more on a new connection."""
     await asyncio.sleep(0.3)
     last = await Client(port).open()
     await last.ask("GET", "/v1/status/leader")
@@ -171,7 +171,7 @@ async def settle(port: int) -> None:
 
 
 async def measure_parked(cluster: Cluster, port: int, leader: int, count: int) -> dict[str, Any]:
-    """Park as many as the node takes; what they cost, and that one write wakes all of them."""
+    """Measure the memory and idle CPU cost of up to ``count`` watchers, and the time to wake them all."""
     before = cluster.processes[leader].memory().resident
     parked = await watchers(port, "bench/parked", count)
     try:
@@ -193,7 +193,7 @@ async def measure_parked(cluster: Cluster, port: int, leader: int, count: int) -
 
 
 async def measure_hand_over(port: int, times: int) -> list[float]:
-    """One gives a lock back, another that watches it takes it: release sent to lock taken, s."""
+    """Return the times in seconds from releasing a lock until a client that watches it has acquired it."""
     key, clients, sessions = "bench/lock", [], []
     for _ in range(2):
         client = await Client(port).open()
@@ -209,7 +209,7 @@ async def measure_hand_over(port: int, times: int) -> list[float]:
         headers, _ = await clients[other].ask("GET", f"/v1/kv/{key}?consistent")
         index = headers["x-consul-index"]
         clients[other].send("GET", f"/v1/kv/{key}?consistent&index={index}&wait=60s")
-        await asyncio.sleep(0.01)  # so that it is parked
+        await asyncio.sleep(0.01)  # let the blocking query reach the node
         began = time.perf_counter()
         clients[holder].send("PUT", f"/v1/kv/{key}?release={sessions[holder]}", b"free")
         await clients[other].answer()
@@ -218,7 +218,7 @@ async def measure_hand_over(port: int, times: int) -> list[float]:
         )
         found.append(time.perf_counter() - began)
         if taken != b"true":
-            raise HarnessError("the lock was free and was not given")
+            raise HarnessError("could not acquire the released lock")
         await clients[holder].answer()
     for client, session in zip(clients, sessions, strict=True):
         await client.ask("PUT", f"/v1/session/destroy/{session}")
@@ -227,7 +227,7 @@ async def measure_hand_over(port: int, times: int) -> list[float]:
 
 
 async def measure_transactions(port: int, seconds: float) -> float:
-    """Two sets and a get in each, from 32 connections; transactions a second."""
+    """Return the transactions per second from 32 connections. Each transaction has two sets and a get."""
     done = 0
     end = time.perf_counter() + seconds
 
@@ -258,7 +258,9 @@ def percentile(times: Sequence[float], share: float) -> float:
 
 
 def raise_file_limit() -> None:
-    """As far as it may be: each connection is one here and one in the node."""
+    """Raise the file descriptor limit as far as allowed. Each connection needs one here and one in the
+    node.
+    """
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (CONNECTIONS_MAX, hard):
         try:
@@ -307,7 +309,7 @@ async def measure(options: argparse.Namespace, clusters: list[Cluster]) -> dict[
 
 
 def show(found: dict[str, Any]) -> str:
-    """Return a table of the figures, a system in each column."""
+    """Return a Markdown table of the results, with one column per system."""
     rows = [
         ("woken, p50 ms", lambda f: f["wake_ms"]["p50"]),
         ("woken, p99 ms", lambda f: f["wake_ms"]["p99"]),
@@ -330,7 +332,9 @@ def main(argv: Sequence[str]) -> int:
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H%M%SZ")
     parser.add_argument("--systems", default="kvnode,consul")
     parser.add_argument("--watchers", type=int, default=1000)
-    parser.add_argument("--parked", type=int, default=20_000, help="0: not measured")
+    parser.add_argument(
+        "--parked", type=int, default=20_000, help="watchers in the capacity test; 0 skips it"
+    )
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--data-dir", type=Path, default=ROOT / ".cache/bench")
     parser.add_argument(
@@ -343,7 +347,7 @@ def main(argv: Sequence[str]) -> int:
         with ExitStack() as stack:
             for name in options.systems.split(","):
                 if SYSTEMS[name].version() is None:
-                    say(f"{name} is not on this machine: left out")
+                    say(f"{name} is not installed, skipping it")
                 else:
                     cluster = running(SYSTEMS[name], options.data_dir)
                     clusters.append(stack.enter_context(cluster))

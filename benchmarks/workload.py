@@ -1,7 +1,6 @@
-"""What is asked of the systems: keys, values, and the very bytes of each HTTP request.
+"""Generates the keys, values and raw HTTP requests of the benchmarks.
 
-Pure: no sockets, no clock, no randomness that is not derived from the key, so that every system and
-every run gets the same bytes.
+The module is deterministic and does no I/O, so every system and every run gets the same data.
 """
 
 from __future__ import annotations
@@ -15,21 +14,23 @@ from typing import Protocol
 
 VALUE_BYTES = 100
 TAG_BYTES = 12
-"""A multiple of three, so that the base64 of a tagged value starts with the base64 of its tag."""
+"""A multiple of three, so that the base64 of a value starts with the base64 of its tag."""
 PREFIX = "bench/"
 VARIANTS = "AB"
-"""A pass over the keys writes variant A, the next one B: no write repeats the value that is there,
-which Consul (and kvnode) would be allowed to treat as nothing to do."""
+"""Passes over the keys alternate between these variants, so that no write repeats the stored value.
+
+Consul and kvnode may treat such a write as a no-op.
+"""
 
 
 def key_name(number: int) -> str:
-    """Return the name of key ``number``, from 0; all names are 14 bytes long up to 99,999,999."""
+    """Return the 14-byte name of key ``number``, which ranges from 0 to 99,999,999."""
     assert 0 <= number < 10**8
     return f"{PREFIX}{number:08d}"
 
 
 def key_order(count: int) -> list[int]:
-    """Return 0..count-1 in a fixed scattered order, each once: neither sorted nor random per run."""
+    """Return a fixed pseudo-random permutation of ``range(count)``."""
     return sorted(range(count), key=lambda n: hashlib.blake2b(n.to_bytes(8, "big")).digest())
 
 
@@ -42,7 +43,7 @@ def make_tag(serial: int, variant: str) -> str:
 
 
 def value_for(key: str, tag: str) -> bytes:
-    """Return the 100-byte value of ``key``: the tag, then letters that no compressor likes."""
+    """Return the 100-byte value of ``key``: the tag, followed by characters that compress poorly."""
     filler = base64.b85encode(hashlib.shake_128(key.encode()).digest(VALUE_BYTES))
     value = tag.encode() + filler[: VALUE_BYTES - TAG_BYTES]
     assert len(value) == VALUE_BYTES
@@ -50,10 +51,10 @@ def value_for(key: str, tag: str) -> bytes:
 
 
 class Dialect(Protocol):
-    """How one HTTP API spells a write, a linearizable read and a listing."""
+    """Builds writes, linearizable reads and list requests for one HTTP API."""
 
     put_proof: str
-    """Text that only the answer to a successful write contains."""
+    """A string that appears only in the response to a successful write."""
 
     def put(self, key: str, value: bytes) -> bytes:
         """Return the bytes of the request that writes ``value``."""
@@ -64,16 +65,16 @@ class Dialect(Protocol):
         ...
 
     def listing(self) -> tuple[str, str, bytes]:
-        """Return method, path and body of a request for everything under ``PREFIX``."""
+        """Return the method, path and body of a request that lists all keys under ``PREFIX``."""
         ...
 
     def parse_listing(self, body: bytes) -> dict[str, bytes]:
-        """Return key and value of each row of a listing's answer."""
+        """Return the values by key from a list response."""
         ...
 
 
 def _http(method: str, path: str, body: bytes | None) -> bytes:
-    """Return a whole HTTP/1.1 request; keep-alive is HTTP/1.1's default."""
+    """Return a complete HTTP/1.1 request, which uses keep-alive by default."""
     lines = [f"{method} {path} HTTP/1.1", "Host: localhost"]
     if body is not None:
         lines.append(f"Content-Length: {len(body)}")
@@ -85,12 +86,14 @@ def _b64(raw: bytes) -> str:
 
 
 class ConsulDialect:
-    """Consul's KV API, which kvnode speaks too."""
+    """Consul's KV API, which kvnode also implements."""
 
     put_proof = "true"
 
     def __init__(self, reads: str = "?consistent") -> None:
-        """``reads``: the query of a GET; empty: the system's default mode."""
+        """Use ``reads`` as the query string of a GET. If it is empty, the default consistency mode
+        applies.
+        """
         self._reads = reads
 
     def put(self, key: str, value: bytes) -> bytes:
@@ -107,7 +110,7 @@ class ConsulDialect:
 
 
 class EtcdDialect:
-    """etcd's gRPC-JSON gateway, v3; a range is linearizable unless ``serializable`` is asked for."""
+    """etcd's v3 gRPC-JSON gateway. A range request is linearizable unless it sets ``serializable``."""
 
     put_proof = '"revision"'
 
@@ -137,14 +140,16 @@ class EtcdDialect:
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """The requests of one measurement, in order; `replay.lua` starts over at the end."""
+    """The requests of one measurement, which `replay.lua` sends in a loop."""
 
     requests: Sequence[bytes]
     proof: str
-    """Text that every good answer contains."""
+    """A string that every successful response contains."""
 
     def encode(self) -> bytes:
-        """Return the file that `replay.lua` reads: per request its length, a newline, its bytes."""
+        """Return the input file of `replay.lua`, in which each request is preceded by its length and a
+        newline.
+        """
         return b"".join(b"%d\n%s" % (len(request), request) for request in self.requests)
 
 
@@ -174,7 +179,7 @@ def seed_requests(dialect: Dialect, keys: int, serial: int) -> Iterator[bytes]:
 
 
 def count_written(rows: Mapping[str, bytes], serial: int) -> int:
-    """Return how many rows hold exactly a value that measurement ``serial`` wrote under that key."""
+    """Return the number of keys that hold exactly the value that measurement ``serial`` wrote to them."""
     tags = [make_tag(serial, variant) for variant in VARIANTS]
     return sum(
         1 for key, value in rows.items() if any(value == value_for(key, tag) for tag in tags)
@@ -182,11 +187,10 @@ def count_written(rows: Mapping[str, bytes], serial: int) -> int:
 
 
 def least_written(acknowledged: int, keys: int, connections: int, threads: int) -> int:
-    """Return how many keys must carry the tag after ``acknowledged`` writes.
+    """Return the minimum number of keys that must have the tag after ``acknowledged`` writes.
 
-    Each of wrk's threads walks the keys in order from its own starting point, and at most
-    ``connections`` requests were in flight when it stopped; so a thread's acknowledged writes went to
-    that many different keys, until it has been around once. With several threads the least is the
-    share of the busiest one.
+    Each wrk thread writes the keys in order from its own offset, so its writes go to distinct keys
+    until it wraps around. Threads can overlap, so only the busiest thread's writes count, and that is
+    at least the average. Up to ``connections`` requests were still in flight when wrk stopped.
     """
     return max(0, min(acknowledged // threads, keys - connections))

@@ -1,4 +1,4 @@
-"""Runs wrk and says whether its figures may be used."""
+"""Runs wrk and validates its results."""
 
 from __future__ import annotations
 
@@ -16,28 +16,30 @@ from benchmarks.workload import Replay
 _SCRIPT = Path(__file__).with_name("replay.lua")
 _MARK = "RESULT "
 _REQUEST_TIMEOUT_S = 10
-_ANSWER_BYTES_SLACK = 16
-"""Answers to one workload differ by the digits of an index or a revision, and by nothing else."""
+_RESPONSE_BYTES_SLACK = 16
+"""Tolerance for the mean response size. Responses differ only in the digits of an index or revision."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrkResult:
-    """One wrk run. Latencies are microseconds, corrected by wrk for coordinated omission."""
+    """The result of one wrk run. Latencies are in microseconds, corrected by wrk for coordinated
+    omission.
+    """
 
     duration_us: int
     requests: int
-    """Answered ones."""
+    """Number of requests that received a response."""
     bytes: int
-    """Of all answers, headers included."""
+    """Total size of all responses, including headers."""
     sent: int
     bad: int
-    """Answers without the proof; counted in checked runs only."""
+    """Number of responses that lack the proof string. Counted only in checked runs."""
     first_bad: str
     connect: int
     read: int
     write: int
     status: int
-    """Answers with a status of 400 and above."""
+    """Number of responses with a status of 400 or above."""
     timeout: int
     mean_us: float
     p50_us: int
@@ -46,7 +48,7 @@ class WrkResult:
     p999_us: int
     max_us: int
     client_cpu_s: float = 0.0
-    """Processor seconds of wrk itself."""
+    """CPU seconds used by wrk itself."""
 
     @property
     def per_s(self) -> float:
@@ -58,10 +60,10 @@ class WrkResult:
 
 
 def parse_result(output: str) -> WrkResult:
-    """Return the figures of `replay.lua`'s last line.
+    """Parse the result line that `replay.lua` prints.
 
     Raises:
-        HarnessError: there is no such line; wrk failed before its end.
+        HarnessError: There is no result line, because wrk failed.
     """
     for line in reversed(output.splitlines()):
         if line.startswith(_MARK):
@@ -70,12 +72,12 @@ def parse_result(output: str) -> WrkResult:
 
 
 def void_reason(result: WrkResult, connections: int, answer_bytes: float | None) -> str | None:
-    """Return why the figures must not be used, or None.
+    """Return the reason why a run is void, or None if it is valid.
 
     Args:
-        result: The run.
-        connections: Requests that may have been under way when wrk stopped.
-        answer_bytes: Mean size of answers that were checked one by one; None in the run that checks.
+        result: The result of the run.
+        connections: The number of requests that may have been in flight when wrk stopped.
+        answer_bytes: The mean response size in the checked run, or None for the checked run itself.
     """
     errors = {
         name: getattr(result, name)
@@ -86,18 +88,19 @@ def void_reason(result: WrkResult, connections: int, answer_bytes: float | None)
         text = ", ".join(f"{name} {count}" for name, count in errors.items())
         return f"errors: {text} {result.first_bad}".rstrip()
     if not result.requests:
-        return "no request was answered"
+        return "no responses were received"
     lost = result.sent - result.requests
     if lost > connections:
-        return f"{lost} requests were never answered"
-    if answer_bytes is not None and abs(result.answer_bytes - answer_bytes) > _ANSWER_BYTES_SLACK:
-        return f"answers of {result.answer_bytes:.0f} bytes, checked ones had {answer_bytes:.0f}"
+        return f"{lost} requests received no response"
+    if answer_bytes is not None and abs(result.answer_bytes - answer_bytes) > _RESPONSE_BYTES_SLACK:
+        return f"mean response is {result.answer_bytes:.0f} bytes, expected {answer_bytes:.0f}"
     return None
 
 
 def scratch_directory() -> Path | None:
-    """Return a memory file system for the request files: writing them back must not meet the
-    systems' syncs on the measured disk. None, the default temporary place, where there is none.
+    """Return a tmpfs directory for request files, or None to use the default temporary directory.
+
+    Writeback of these files would otherwise compete with the systems' syncs on the disk under test.
     """
     shm = Path("/dev/shm")
     return shm if shm.is_dir() else None
@@ -106,17 +109,17 @@ def scratch_directory() -> Path | None:
 def run_wrk(
     ports: Sequence[int], replay: Replay, *, connections: int, seconds: int, check: bool = False
 ) -> WrkResult:
-    """Drive ``ports``, one wrk thread each, for ``seconds``.
+    """Run wrk for ``seconds``, with one thread per port.
 
     Args:
-        ports: Loopback HTTP ports; the connections are shared out evenly among them.
-        replay: What to send.
-        connections: In all; a multiple of ``len(ports)``.
-        seconds: At least 1; the run ends by itself shortly after.
-        check: Look at every answer's body for ``replay.proof``, which slows wrk down.
+        ports: Loopback HTTP ports, among which the connections are divided evenly.
+        replay: The requests to send.
+        connections: The total number of connections, a multiple of ``len(ports)``.
+        seconds: The duration, at least 1.
+        check: Whether to search every response body for ``replay.proof``, which slows wrk down.
 
     Raises:
-        HarnessError: wrk failed or did not end.
+        HarnessError: wrk failed or did not exit in time.
     """
     assert connections % len(ports) == 0
     assert seconds >= 1
@@ -135,9 +138,9 @@ def run_wrk(
                 argv, capture_output=True, text=True, timeout=seconds + 20, check=False
             )
         except subprocess.TimeoutExpired as error:
-            raise HarnessError(f"wrk did not end {seconds + 20} s after its start") from error
+            raise HarnessError(f"wrk did not exit within {seconds + 20} s") from error
     if done.returncode:
-        raise HarnessError(f"wrk ended with {done.returncode}: {done.stdout}{done.stderr}")
+        raise HarnessError(f"wrk exited with code {done.returncode}: {done.stdout}{done.stderr}")
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     cpu_s = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
     return replace(parse_result(done.stdout), client_cpu_s=round(cpu_s, 4))

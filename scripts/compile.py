@@ -1,9 +1,9 @@
-"""Build kvnode as a release is built, with its hot modules compiled, and install it into a folder.
+"""Build kvnode as for a release, with its hot modules compiled, and install it into a directory.
 
 Usage: python scripts/compile.py FOLDER
 
-Processes with ``PYTHONPATH=FOLDER`` and ``PYTHONSAFEPATH=1`` then run it. The checkout itself stays as it is
-and interpreted: the build runs in a copy of the source.
+To use the build, set ``PYTHONPATH=FOLDER`` and ``PYTHONSAFEPATH=1``. The build runs on a copy of the
+source, so the checkout stays interpreted.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def main(folder: Path) -> None:
-    """Replace what is in the folder."""
+    """Build kvnode into ``folder``, replacing its contents."""
     shutil.rmtree(folder, ignore_errors=True)
     with TemporaryDirectory() as copy:
         run("hatchling", "build", "--target", "sdist", "--directory", copy)
@@ -29,7 +29,7 @@ def main(folder: Path) -> None:
 
 
 def run(module: str, *words: str) -> None:
-    """Run a module of this Python with the compiler switched on; end with its message when it fails."""
+    """Run a Python module with the mypyc build hook enabled, and exit if it fails."""
     environment = os.environ | {"HATCH_BUILD_HOOKS_ENABLE": "true"}
     command = [sys.executable, "-m", module, *words]
     if subprocess.run(command, check=False, cwd=ROOT, env=environment).returncode:

@@ -1,10 +1,11 @@
-"""Fetch Consul's clients that are tests by themselves, into ``.cache``: consul, py-consul's, npm's.
+"""Download Consul, py-consul's test suite and the npm Consul client into ``.cache`` for compatibility
+tests.
 
 Usage: python scripts/fetch_clients.py
 
-Nothing is installed: each is unpacked into the cache folder, by the registries' own programs. What is there
-already is left alone: a second run needs neither time nor network. What cannot be had is said on stderr; its
-tests are then skipped with a reason. Exit code 0 either way.
+The packages are fetched with apt, pip and npm, and unpacked without being installed. Cached packages
+are skipped, so a second run needs no network. A failed download is reported on stderr, and the tests
+that need it are skipped. The exit code is 0 in both cases.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ TIMEOUT_S = 180
 PY_CONSUL = "py-consul==1.8.0"
 PY_CONSUL_SHA256 = "ed9ab0adb335d33ea84f7622f372411f8e288bb09aee5e7632264d28d285a52c"
 PY_CONSUL_TESTS = TOOLS / "py_consul-1.8.0"
-"""The source package: the wheel has no tests."""
+"""The unpacked source distribution, because the wheel has no tests."""
 NODE_CONSUL = "consul@2.0.1"
 NODE_CONSUL_MODULES = TOOLS / "node_consul-2.0.1"
 
 
 def main() -> None:
-    """Fetch what is missing."""
+    """Download the packages that are not cached yet."""
     TOOLS.mkdir(parents=True, exist_ok=True)
     for name, there, fetch in (
         ("consul", CACHE / "consul" / "root", _fetch_consul),
@@ -43,7 +44,7 @@ def main() -> None:
             sys.stderr.write(f"fetching {name}\n")
             fetch()
         except (OSError, subprocess.SubprocessError, ValueError, tarfile.TarError) as error:
-            sys.stderr.write(f"cannot be had: {name} ({error}); its tests are skipped\n")
+            sys.stderr.write(f"could not fetch {name} ({error}); its tests are skipped\n")
 
 
 def _fetch_consul() -> None:
@@ -69,7 +70,7 @@ def _fetch_py_consul() -> None:
 
 def _fetch_node_consul() -> None:
     if shutil.which("npm") is None:
-        raise ValueError("there is no npm here")
+        raise ValueError("npm is not installed")
     with tempfile.TemporaryDirectory(dir=TOOLS) as folder:
         _run(
             ["npm", "install", "--silent", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", folder,

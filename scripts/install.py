@@ -1,11 +1,11 @@
-"""Make a virtual environment with the project in it, unless it is already as pyproject.toml asks.
+"""Create a virtual environment with kvnode installed, unless it already matches pyproject.toml.
 
 Usage: python3 scripts/install.py [--lowest] VENV [EXTRA ...]
 
-With ``--lowest`` kvnode's own dependencies are installed in the lowest versions that their ranges allow. The
-stamp ``VENV/.installed.json`` holds a digest of the requirements and the extras installed, so that a second
-run needs neither time nor network. Only the standard library is used here. Started with an unsupported
-Python, the script runs itself again with a supported one from PATH.
+``--lowest`` installs the lowest allowed version of each direct dependency. The stamp file
+``VENV/.installed.json`` records a digest of the requirements and the installed extras, so a second run
+returns immediately. The script uses only the standard library. If it is started with an unsupported
+Python, it re-executes itself with a supported one from PATH.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def main(venv: Path, extras: list[str], *, lowest: bool) -> None:
-    """Install what is missing."""
+    """Install kvnode and ``extras`` into ``venv``, unless the stamp file shows that they are up to date."""
     if sys.version_info[:2] not in SUPPORTED:
         python = find_supported_python()
         os.execv(python, [python, *sys.argv])
@@ -46,7 +46,7 @@ def main(venv: Path, extras: list[str], *, lowest: bool) -> None:
     if lowest:
         (venv / "lowest.txt").write_text("\n".join(lowest_versions()))
         options += ["--constraint", str(venv / "lowest.txt"), "--upgrade"]
-        options += ["--upgrade-strategy", "eager"]  # what comes with them is the newest that fits
+        options += ["--upgrade-strategy", "eager"]  # newest compatible indirect dependencies
     run([*pip, "install", "-qq", *options])
     stamp.write_text(json.dumps({"digest": wanted, "extras": extras}))
 
@@ -72,28 +72,30 @@ def is_supported(python: str) -> bool:
 
 
 def digest() -> str:
-    """Return what changes when, and only when, there is something to install."""
+    """Return a hash of the Python version and of the pyproject.toml sections that affect the
+    installation.
+    """
     import tomllib  # not at the top: an older Python must get as far as find_supported_python
 
     document = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    asked = {name: document[name] for name in ("build-system", "project")}
-    text = json.dumps([sys.version, asked], sort_keys=True)
+    declared = {name: document[name] for name in ("build-system", "project")}
+    text = json.dumps([sys.version, declared], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def lowest_versions() -> list[str]:
-    """Return a constraint for each dependency: the version that its range begins with."""
+    """Return constraints that pin each dependency to its lowest allowed version."""
     import tomllib
 
-    asked = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    found = [re.match(r"([\w.-]+)>=([\w.]+)", requirement) for requirement in asked]
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    found = [re.match(r"([\w.-]+)>=([\w.]+)", requirement) for requirement in declared]
     if not all(found):
-        sys.exit("every dependency needs a lowest version, as in name>=1.2")
+        sys.exit("every dependency needs a lower bound, as in name>=1.2")
     return [f"{match[1]}=={match[2]}" for match in found]
 
 
 def read_stamp(stamp: Path) -> dict:
-    """Return the stamp; empty when there is none."""
+    """Return the stamp file's content, or an empty dict if it is missing or invalid."""
     try:
         return json.loads(stamp.read_text())
     except (OSError, ValueError):
@@ -117,17 +119,17 @@ def make_venv(venv: Path) -> None:
     command = [sys.executable, "-m", "venv", str(venv)]
     if subprocess.run(command, check=False).returncode == 0:
         return
-    # Debian ships Python without the module that makes environments.
+    # Debian packages venv support separately.
     if os.geteuid() == 0 and shutil.which("apt-get"):
         version = f"python{sys.version_info[0]}.{sys.version_info[1]}-venv"
         run(["apt-get", "install", "--yes", "--no-install-recommends", version])
         run([*command[:3], "--clear", str(venv)])
         return
-    sys.exit("cannot make a virtual environment: install your system's python3-venv package")
+    sys.exit("cannot create a virtual environment: install your system's python3-venv package")
 
 
 def run(command: list[str]) -> None:
-    """Run from the project's root; end with the command's own message when it fails."""
+    """Run a command in the project root, and exit if it fails."""
     if subprocess.run(command, check=False, cwd=ROOT).returncode:
         sys.exit(f"failed: {' '.join(command)}")
 

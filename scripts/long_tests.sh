@@ -1,11 +1,12 @@
 #!/bin/sh
-# The tests that take long, for `make test`: those with real processes, which wait much of their time, and
-# the simulator in the processor time that they leave. Arguments go to both runs of pytest.
+# Runs the long tests for `make test`. The tests with real processes spend much of their time waiting, so the
+# simulation tests run concurrently at low priority. Arguments are passed to both pytest runs.
 set -u
 bin=.venv/bin
 log=.cache/simulation.log
 
-# All of them are in one folder (tests/test_conventions.py): reading the others takes each worker many seconds.
+# Collecting other directories would cost each worker many seconds. tests/test_conventions.py checks that all
+# simulation tests are in this one.
 nice -n 19 "$bin/pytest" -q -n auto --dist worksteal -m simulation -o testpaths=tests/simulation \
     --durations 20 "$@" >"$log" 2>&1 &
 simulation=$!

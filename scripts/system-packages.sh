@@ -1,13 +1,13 @@
 #!/bin/sh
-# Programs of the distribution that some tests and benchmarks use. None is needed to run kvnode: a test
-# whose program is missing is skipped and says so. Root on a Debian-like system gets them installed;
-# nobody else is asked for anything. Never fails.
+# Installs the system packages that some tests and benchmarks use. kvnode itself needs none of them, and a test
+# whose program is missing is skipped. Packages are installed only when this runs as root on a Debian-like
+# system; otherwise the missing ones are listed. Always exits with 0.
 set -u
 
 # command:package
 wanted="dnsmasq:dnsmasq-base dig:bind9-dnsutils wrk:wrk strace:strace ip:iproute2 etcd:etcd-server mkfs.ext4:e2fsprogs curl:curl faketime:faketime podman:podman openssl:openssl runc:runc mmdebstrap:mmdebstrap postgres:postgresql setpriv:util-linux node:nodejs chromium:chromium"
 
-# Debian keeps PostgreSQL's programs off the path, one folder per version.
+# Debian installs PostgreSQL's programs outside PATH, in one directory per version.
 postgres=$(echo /usr/lib/postgresql/*/bin | tr ' ' ':')
 
 packages=""
@@ -25,14 +25,14 @@ if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
     echo "installing$packages" >&2
     export DEBIAN_FRONTEND=noninteractive
     timeout 120 apt-get -qq update >/dev/null 2>&1
-    # One by one: a package that this release does not have must not cost the others.
+    # Install one at a time, so that an unavailable package does not block the others.
     missing=""
     for package in $packages; do
         timeout 300 apt-get -qq install --yes --no-install-recommends "$package" >/dev/null 2>&1 ||
             missing="$missing $package"
     done
     [ -z "$missing" ] && exit 0
-    echo "could not be installed:$missing; tests that need them are skipped" >&2
+    echo "could not install:$missing; tests that need them are skipped" >&2
 else
     echo "not found:$commands; tests that need them are skipped (packages:$packages)" >&2
 fi

@@ -1,4 +1,4 @@
-"""The loader sends each request once and trusts no answer without its proof."""
+"""The loader sends each request once and verifies every response."""
 
 import asyncio
 from contextlib import suppress
@@ -11,8 +11,8 @@ from benchmarks.processes import HarnessError
 REQUESTS = [b"PUT /%d HTTP/1.1\r\n\r\n" % number for number in range(100)]
 
 
-async def loaded(answer: bytes, timeout_s: float = 5.0) -> tuple[int, list[bytes]]:
-    """Return what the loader counted and what the server saw."""
+async def loaded(response: bytes, timeout_s: float = 5.0) -> tuple[int, list[bytes]]:
+    """Return the loader's request count and the requests that the server received."""
     seen: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -20,7 +20,7 @@ async def loaded(answer: bytes, timeout_s: float = 5.0) -> tuple[int, list[bytes
             with suppress(asyncio.IncompleteReadError, ConnectionError):
                 while True:
                     seen.append(await reader.readuntil(b"\r\n\r\n"))
-                    writer.write(answer)
+                    writer.write(response)
         finally:
             writer.close()
 
@@ -36,7 +36,7 @@ async def test_every_request_is_sent_exactly_once():
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nfalse",
         b"HTTP/1.1 500 No\r\nContent-Length: 4\r\n\r\ntrue",
@@ -44,11 +44,11 @@ async def test_every_request_is_sent_exactly_once():
     ],
     ids=["no proof", "bad status", "no length"],
 )
-async def test_an_answer_that_proves_nothing_ends_the_load(answer):
+async def test_unexpected_response_aborts_the_load(response):
     with pytest.raises(HarnessError):
-        await loaded(answer)
+        await loaded(response)
 
 
-async def test_a_server_that_does_not_answer_is_given_up_in_time():
+async def test_unresponsive_server_times_out():
     with pytest.raises(TimeoutError):
         await loaded(b"", timeout_s=0.1)

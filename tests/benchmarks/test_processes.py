@@ -1,4 +1,4 @@
-"""Figures from /proc are read right, and no child outlives its owner's wish."""
+"""Tests of /proc parsing, port selection and stopping child processes."""
 
 import signal
 import socket
@@ -25,18 +25,18 @@ STUBBORN = (
 )
 
 
-def test_cpu_ticks_survive_a_command_name_with_blanks_and_brackets():
+def test_cpu_ticks_are_parsed_despite_spaces_and_parentheses_in_the_name():
     numbers = " ".join(["S", *map(str, range(4, 53))])
     assert parse_stat_cpu_ticks(f"123 (odd) name) {numbers}") == 14 + 15
     assert parse_stat_kernel_ticks(f"123 (odd) name) {numbers}") == 15
 
 
-def test_memory_is_told_in_kib_with_and_without_mapped_files():
+def test_memory_is_parsed_with_and_without_mapped_files():
     text = "Name:\tetcd\nVmRSS:\t   5120 kB\nRssAnon:\t    1024 kB\nRssFile:\t 4096 kB\n"
     assert parse_status(text) == Memory(resident=5120, anonymous=1024)
 
 
-def test_private_memory_is_what_no_other_process_shares():
+def test_private_memory_excludes_shared_pages():
     text = "55-7f ---p 0 00:00 0 [rollup]\nRss: 900 kB\nPrivate_Clean: 4 kB\nPrivate_Dirty: 60 kB\n"
     assert parse_private(text) == 64
 
@@ -52,7 +52,7 @@ def test_free_ports_are_distinct_and_below_the_ephemeral_ones():
     assert max(ports) < 32_768
 
 
-def test_free_ports_leaves_out_a_port_in_use(monkeypatch):
+def test_free_ports_skips_a_port_in_use(monkeypatch):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
@@ -61,12 +61,12 @@ def test_free_ports_leaves_out_a_port_in_use(monkeypatch):
             free_ports(1)
 
 
-def test_own_figures_can_be_read(tmp_path):
+def test_resource_usage_of_a_child_can_be_read(tmp_path):
     process = Process("sleeper", ["sleep", "60"], log=tmp_path / "log")
     try:
         assert process.alive
         assert process.cpu_s() >= 0
-        memory = process.memory()  # once: it grows, since the program has only just begun
+        memory = process.memory()  # read once, because the process is still starting
         assert memory.resident >= memory.anonymous
         assert 0 < process.private_kib() <= process.memory().resident
         assert process.descriptors() >= 3
@@ -77,7 +77,7 @@ def test_own_figures_can_be_read(tmp_path):
     assert not process.alive
 
 
-def test_a_process_that_ignores_sigterm_is_killed_after_the_grace(tmp_path):
+def test_process_that_ignores_sigterm_is_killed_after_the_grace_period(tmp_path):
     process = Process("stubborn", [sys.executable, "-c", STUBBORN], log=tmp_path / "log")
     while "ready" not in (tmp_path / "log").read_text():
         process.check_alive()
@@ -85,16 +85,16 @@ def test_a_process_that_ignores_sigterm_is_killed_after_the_grace(tmp_path):
     assert not process.alive
 
 
-def test_a_stopped_process_can_be_ended(tmp_path):
-    """A paused peer must not survive the run: SIGTERM is not delivered before SIGCONT."""
+def test_paused_process_can_be_stopped(tmp_path):
+    """A paused process handles SIGTERM only after SIGCONT."""
     process = Process("paused", ["sleep", "60"], log=tmp_path / "log")
     process.signal(signal.SIGSTOP)
     process.stop(grace_s=5.0)
     assert not process.alive
 
 
-def test_an_ended_process_is_reported_with_the_end_of_its_log(tmp_path):
+def test_exited_process_is_reported_with_its_log_tail(tmp_path):
     process = Process("brief", ["sh", "-c", "echo no disk; exit 3"], log=tmp_path / "log")
     process.stop()
-    with pytest.raises(HarnessError, match="brief ended"):
+    with pytest.raises(HarnessError, match="brief exited"):
         process.check_alive()

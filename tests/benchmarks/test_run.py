@@ -1,4 +1,4 @@
-"""The options mean what their help says, and the facts and tables say what was found."""
+"""Tests of the benchmark's options, machine details and report tables."""
 
 import json
 from dataclasses import asdict
@@ -10,11 +10,11 @@ from rich.console import Console
 from benchmarks import report
 from benchmarks.facts import parse_mountinfo, probe_fdatasync_ms
 from benchmarks.processes import HarnessError
+from benchmarks.rounds import cells
 from benchmarks.run import benchmark, parse_options
 from benchmarks.show import sample_from
 from benchmarks.stats import Cell, Sample, summarize
 from benchmarks.systems import Etcd
-from benchmarks.turns import cells
 
 MOUNTS = """\
 22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
@@ -30,7 +30,7 @@ def test_defaults_measure_everything_on_the_leader():
     assert options.only == ("put", "get", "memory")
 
 
-def test_quick_is_shorter_and_still_takes_orders():
+def test_quick_shortens_the_run_but_explicit_options_win():
     options = parse_options(["--quick", "--seconds", "1"])
     assert (options.rounds, options.seconds, options.connections) == (2, 1, (1, 32))
 
@@ -40,7 +40,7 @@ def test_quick_is_shorter_and_still_takes_orders():
     [["--systems", "redis"], ["--connections", "0"], ["--only", ""], ["--keys", "100"]],
     ids=str,
 )
-def test_wrong_options_are_refused(argv, capsys):
+def test_invalid_options_are_rejected(argv, capsys):
     with pytest.raises(SystemExit) as caught:
         parse_options(argv)
     assert caught.value.code == 2
@@ -52,7 +52,7 @@ def test_any_node_rounds_connections_up_to_a_multiple_of_the_nodes():
     assert cells(options) == [Cell("get", "any", 3), Cell("get", "any", 33)]
 
 
-def test_memory_alone_puts_nothing_under_load():
+def test_memory_only_run_has_no_cells():
     assert cells(parse_options(["--only", "memory"])) == []
 
 
@@ -65,11 +65,11 @@ def test_memory_alone_puts_nothing_under_load():
         ("/mnt/two words/x", ("xfs", "/dev/vdb")),
     ],
 )
-def test_the_longest_mount_point_holds_the_path(path, found):
+def test_longest_matching_mount_point_wins(path, found):
     assert parse_mountinfo(MOUNTS, path) == found
 
 
-def test_the_sync_probe_leaves_nothing_behind(tmp_path: Path):
+def test_sync_probe_removes_its_file(tmp_path: Path):
     probe = probe_fdatasync_ms(tmp_path, count=5)
     assert 0 < probe["p50"] <= probe["p99"]
     assert not list(tmp_path.iterdir())
@@ -103,8 +103,8 @@ def test_the_table_shows_medians_ratios_and_voids():
     assert "VOID: 1" in table
 
 
-def test_a_sample_comes_back_from_json_as_it_was():
-    """The documents' tables are made from the file, not from the run."""
+def test_sample_round_trips_through_json():
+    """The tables in the documentation are generated from the JSON file."""
     before = sample("kvnode", 2500, "errors")
     row = {**asdict(before), "cell": before.cell._asdict(), "wrk": {}, "leader": 1}
     assert sample_from(json.loads(json.dumps(row))) == before
@@ -134,7 +134,7 @@ def test_markdown_names_the_command_and_has_one_row_per_system():
     ]
 
 
-def test_a_system_that_does_not_start_is_noted_and_left_out(tmp_path, monkeypatch):
+def test_system_that_fails_to_start_is_reported_and_skipped(tmp_path, monkeypatch):
     class Broken(Etcd):
         def start(self) -> None:
             raise HarnessError("no disk")

@@ -1,4 +1,4 @@
-"""Its requests and its tables; the cluster is the other tests' matter."""
+"""Tests of the scale benchmark's requests and tables, without a cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Medians and ratios are taken over good rounds only, and ratios within a round."""
+"""Medians and ratios exclude void rounds, and ratios are computed per round."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def test_spread_holds_median_and_extremes():
 
 
 def test_ratio_is_taken_within_rounds_before_it_is_summarized():
-    """A slow round of the machine halves both; the ratio of medians would show it, this must not."""
+    """A slow round affects both systems, which would distort a ratio of medians."""
     samples = [
         sample("kvnode", 0, 100),
         sample("etcd", 0, 200),
@@ -38,7 +38,7 @@ def test_ratio_is_taken_within_rounds_before_it_is_summarized():
     assert ratio_spread(samples, CELL, "kvnode", "etcd") == (0.5, 0.5, 0.9)
 
 
-def test_a_round_with_a_void_half_has_no_ratio():
+def test_round_has_no_ratio_if_either_system_is_void():
     samples = [
         sample("kvnode", 0, 100),
         sample("etcd", 0, 50, void="errors: status 3"),
@@ -52,18 +52,18 @@ def test_no_common_round_gives_no_ratio():
     assert ratio_spread([sample("kvnode", 0, 1)], CELL, "kvnode", "etcd") is None
 
 
-def test_void_rounds_enter_no_figure_but_are_told():
+def test_void_rounds_are_reported_but_not_averaged():
     [summary] = summarize([sample("etcd", 0, 100), sample("etcd", 1, 9000, void="no")])
     assert summary.per_s == (100, 100, 100)
     assert (summary.rounds, summary.voids) == (1, ("no",))
 
 
-def test_a_cell_of_void_rounds_has_no_figures():
+def test_cell_with_only_void_rounds_has_no_results():
     [summary] = summarize([sample("etcd", 0, 100, void="no")])
     assert (summary.per_s, summary.p99_ms, summary.rounds) == (None, None, 0)
 
 
-def test_ratios_stand_on_the_subjects_row_only():
+def test_only_kvnode_has_ratios():
     samples = [sample("kvnode", 0, 30), sample("etcd", 0, 60), sample("consul", 0, 15)]
     kvnode, etcd, consul = summarize(samples)
     assert {peer: found.median for peer, found in kvnode.ratios.items()} == {

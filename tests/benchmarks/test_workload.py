@@ -1,4 +1,4 @@
-"""The workload is the same for every system, and its proofs cannot be had without the work."""
+"""Every system gets the same workload, and its checks pass only if the work was done."""
 
 import base64
 import json
@@ -34,14 +34,14 @@ def body_of(request: bytes) -> bytes:
     return body
 
 
-def test_values_have_the_promised_size_and_begin_with_their_tag():
+def test_values_have_the_declared_size_and_begin_with_their_tag():
     tag = make_tag(12, "B")
     value = value_for(key_name(7), tag)
     assert (len(value), value[:TAG_BYTES]) == (VALUE_BYTES, tag.encode())
 
 
 def test_base64_of_a_value_begins_with_base64_of_its_tag():
-    """The proof of a get is looked for in a JSON body that holds the value in base64."""
+    """A get is verified by searching for the tag in a JSON body, where the value is in base64."""
     tag = make_tag(3, "A").encode()
     value = value_for(key_name(1), tag.decode())
     assert base64.b64encode(value).startswith(base64.b64encode(tag))
@@ -60,8 +60,8 @@ def test_consul_put_carries_the_raw_value():
     assert body_of(request) == b"hello"
 
 
-def test_consul_get_asks_for_a_consistent_read():
-    """Consul's default trusts a leader lease; the others would be compared with a weaker read."""
+def test_consul_get_requests_a_consistent_read():
+    """Consul's default read relies on a leader lease, which is weaker than the other systems' reads."""
     assert ConsulDialect().get("bench/1").startswith(b"GET /v1/kv/bench/1?consistent HTTP/1.1\r\n")
 
 
@@ -83,7 +83,7 @@ def test_etcd_listing_covers_the_prefix_and_nothing_else():
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_a_listing_gives_back_keys_and_bytes(dialect):
+def test_listing_is_parsed_into_keys_and_values(dialect):
     key, value = key_name(3), value_for(key_name(3), make_tag(1, "A"))
     encoded = base64.b64encode(value).decode()
     if isinstance(dialect, EtcdDialect):
@@ -94,19 +94,19 @@ def test_a_listing_gives_back_keys_and_bytes(dialect):
     assert dialect.parse_listing(answer.encode()) == {key: value}
 
 
-def test_an_empty_etcd_listing_has_no_kvs_member():
+def test_etcd_listing_without_a_kvs_field_is_empty():
     assert EtcdDialect().parse_listing(b'{"header":{}}') == {}
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_every_pass_over_the_keys_writes_another_value(dialect):
-    """Writing the value that is there already may be answered without doing anything."""
+def test_each_pass_writes_a_different_value(dialect):
+    """A system may treat a write of the stored value as a no-op."""
     replay = put_replay(dialect, 50, serial=4)
     assert len(replay.requests) == len(VARIANTS) * 50
     assert len(set(replay.requests)) == len(replay.requests)
 
 
-def test_the_encoded_replay_can_be_cut_apart_again():
+def test_encoded_replay_can_be_split_into_its_requests():
     replay = put_replay(ConsulDialect(), 3, serial=1)
     text, found = replay.encode(), []
     while text:
@@ -116,7 +116,7 @@ def test_the_encoded_replay_can_be_cut_apart_again():
     assert found == list(replay.requests)
 
 
-def test_reads_ask_for_exactly_the_seeded_keys():
+def test_reads_cover_exactly_the_seeded_keys():
     seeded = {request.split(b" ")[1] for request in seed_requests(ConsulDialect(), 20, 1)}
     read = {
         request.split(b" ")[1].partition(b"?")[0]
@@ -140,5 +140,5 @@ def test_only_whole_values_under_their_own_key_count_as_written():
     ("acknowledged", "threads", "least"),
     [(0, 1, 0), (500, 1, 500), (9_990, 1, 9_968), (50_000, 1, 9_968), (900, 3, 300)],
 )
-def test_least_written_leaves_room_only_for_requests_under_way(acknowledged, threads, least):
+def test_least_written_allows_only_for_requests_in_flight(acknowledged, threads, least):
     assert least_written(acknowledged, 10_000, 32, threads) == least

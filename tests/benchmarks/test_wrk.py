@@ -1,4 +1,4 @@
-"""wrk's figures are read from the script's own line, and errors make them void."""
+"""wrk's results are parsed from the Lua script's output, and any error makes a run void."""
 
 import asyncio
 import shutil
@@ -43,24 +43,24 @@ def test_one_error_of_any_kind_makes_a_run_void(name):
     assert name in (void_reason(replace(GOOD, **{name: 1}), 32, 100.0) or "")
 
 
-def test_a_run_without_answers_is_void():
+def test_run_without_responses_is_void():
     assert void_reason(replace(GOOD, requests=0, sent=0), 32, None)
 
 
-def test_more_unanswered_requests_than_connections_make_a_run_void():
-    """Wrk silently reconnects when a server closes the connection instead of answering."""
+def test_more_lost_requests_than_connections_make_a_run_void():
+    """Wrk silently reconnects when a server closes the connection without responding."""
     assert void_reason(replace(GOOD, sent=5033), 32, 100.0)
 
 
-def test_answers_of_another_size_than_the_checked_ones_make_a_run_void():
-    """The measured run does not look at bodies; an error of status 200 has another length."""
+def test_unexpected_response_size_makes_a_run_void():
+    """A measured run does not check bodies, so only the size reveals an error with status 200."""
     assert void_reason(replace(GOOD, bytes=5000 * 60), 32, 100.0)
     assert void_reason(replace(GOOD, bytes=5000 * 105), 32, 100.0) is None
 
 
 @contextmanager
 def answering(body: bytes) -> Iterator[int]:
-    """Serve ``body`` to every request on a loopback port, from a thread of its own."""
+    """Serve ``body`` for every request on a loopback port, from a separate thread."""
     answer = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -96,7 +96,7 @@ def drive(port: int, proof: str) -> WrkResult:
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
-def test_checked_answers_without_the_proof_are_counted_and_shown():
+def test_checked_run_reports_responses_without_the_proof():
     with answering(b'say "no"') as port:
         result = drive(port, "true")
     assert result.bad == result.requests > 0
@@ -107,7 +107,7 @@ def test_checked_answers_without_the_proof_are_counted_and_shown():
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
-def test_checked_answers_with_the_proof_are_good_and_none_is_lost():
+def test_checked_run_accepts_responses_with_the_proof():
     with answering(b"true") as port:
         result = drive(port, "true")
     assert void_reason(result, 2, None) is None

@@ -215,7 +215,7 @@ async def test_concurrent_change_is_shown_next_to_unsaved_edits(site: Site) -> N
 
 
 @pytest.mark.parametrize(
-    ("query", "said", "ttl"),
+    ("query", "message", "ttl"),
     [
         ("", "This key was deleted. Its value is still in the editor.", None),
         (
@@ -438,7 +438,7 @@ async def test_formatting_changes_only_whitespace(site: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("key", "text", "said"),
+    ("key", "text", "message"),
     [
         ("a.json", '{"a": [1.0, "\\u00fc"]}\n', "Valid JSON"),
         ("a.json", '{"a": 1,}', "Invalid JSON"),

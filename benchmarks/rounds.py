@@ -1,4 +1,4 @@
-"""Takes the turns: one cell after the other, one system under load at a time, each run proved."""
+"""Runs and verifies the measurements of each cell, with one system under load at a time."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LOAD_TIMEOUT_S = 300.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What to measure, and for how long."""
+    """The parsed command-line options of `run.py`."""
 
     systems: tuple[str, ...]
     only: tuple[str, ...]
@@ -44,13 +44,13 @@ class Options:
 
 
 def say(text: str) -> None:
-    """Tell the one who waits, with the seconds since the start."""
+    """Print a progress message to stderr, prefixed with the elapsed seconds."""
     print(f"{time.monotonic() - _STARTED:6.1f} {text}", file=sys.stderr, flush=True)
 
 
 @dataclass(slots=True)
 class Run:
-    """The clusters of one run and what has been measured so far."""
+    """The clusters of one benchmark run, and the results so far."""
 
     options: Options
     clusters: list[Cluster]
@@ -59,11 +59,11 @@ class Run:
     samples: list[Sample] = field(default_factory=list)
     _serials: Iterator[int] = field(default_factory=lambda: count(1))
     _seeds: dict[str, int] = field(default_factory=dict)
-    """Per system the serial that all its keys carry; absent once a put has changed them."""
+    """The serial in the tags of each system's seeded keys. A put workload removes the system's entry."""
 
     def idle_cpu_percent(self) -> dict[str, float]:
-        """Return what each cluster, all nodes together, takes of one core when nothing is asked."""
-        time.sleep(SETTLE_S)  # elections and first compactions are over then
+        """Return the idle CPU usage of each cluster, summed over its nodes, in percent of one core."""
+        time.sleep(SETTLE_S)  # wait for elections and initial compactions
         before = {cluster.name: sum(cluster.cpu_s()) for cluster in self.clusters}
         time.sleep(SETTLE_S)
         return {
@@ -73,7 +73,9 @@ class Run:
 
     @contextmanager
     def only_running(self, cluster: Cluster) -> Iterator[None]:
-        """Stop the other clusters meanwhile, if asked for; they hold elections when they go on."""
+        """Pause the other clusters during the block if ``--idle-peers=stop``. They hold elections on
+        resuming.
+        """
         others = [other for other in self.clusters if other is not cluster]
         if self.options.idle_peers == "run":
             yield
@@ -89,16 +91,16 @@ class Run:
                 other.leader()
 
     def measure_cell(self, cell: Cell) -> None:
-        """Warm up with every answer checked, then take turns.
+        """Warm up each system with every response checked, then run the rounds.
 
-        A system that fails is left out of the rest of the cell, and ``failures`` says why.
+        A system that fails is skipped for the rest of the cell, and the error is added to ``failures``.
         """
         answer_bytes: dict[str, float] = {}
         for cluster in self.clusters:
             with self._noting_failure(cluster, cell), self.only_running(cluster):
                 answer_bytes[cluster.name] = self._warm_up(cluster, cell)
         for number in range(self.options.rounds):
-            turn = number % len(self.clusters)  # no system always follows the same one
+            turn = number % len(self.clusters)  # rotate the order in each round
             for cluster in self.clusters[turn:] + self.clusters[:turn]:
                 expected = answer_bytes.pop(cluster.name, None)
                 if expected is None:
@@ -116,7 +118,7 @@ class Run:
             say(f"FAILED {self.failures[-1]}")
 
     def _warm_up(self, cluster: Cluster, cell: Cell) -> float:
-        """Run once with every answer checked; return the mean size of an answer in bytes."""
+        """Run once with every response checked, and return the mean response size in bytes."""
         if cell.workload == "get":
             self._seed(cluster)
         result, _ = self._drive(cluster, cell, WARM_UP_S, check=True)
@@ -125,7 +127,7 @@ class Run:
         return result.answer_bytes
 
     def _seed(self, cluster: Cluster) -> None:
-        """Give every key a value with one known tag, unless they still have it."""
+        """Write all keys with one known tag, unless they are still seeded."""
         if cluster.name in self._seeds:
             return
         serial = next(self._serials)
@@ -135,7 +137,7 @@ class Run:
         self._seeds[cluster.name] = serial
 
     def _replay(self, cluster: Cluster, cell: Cell) -> tuple[workload.Replay, int]:
-        """Return what to send, and the serial that its values carry."""
+        """Return the requests for a cell, and the serial in their values' tags."""
         if cell.workload == "get":
             serial = self._seeds[cluster.name]
             return workload.get_replay(cluster.dialect, self.options.keys, serial), serial
@@ -155,7 +157,7 @@ class Run:
         return result, serial
 
     def _measure(self, cluster: Cluster, cell: Cell, number: int, answer_bytes: float) -> None:
-        """Do one measurement and prove it."""
+        """Run one measurement, verify it and record it."""
         leader = cluster.leader()
         busy, clock, own = machine_busy_s(), time.monotonic(), time.process_time()
         ours = sum(sum(each.cpu_s()) for each in self.clusters)
@@ -168,7 +170,7 @@ class Run:
         wall = time.monotonic() - clock
         void = void_reason(result, cell.connections, answer_bytes)
         if void is None and cluster.leader() != leader:
-            void = "the leader moved meanwhile"
+            void = "the leader changed during the measurement"
         if void is None and cell.workload == "put":
             void = self._missing_writes(cluster, cell, result, serial)
         sample = Sample(
@@ -194,7 +196,7 @@ class Run:
     def _missing_writes(
         self, cluster: Cluster, cell: Cell, result: WrkResult, serial: int
     ) -> str | None:
-        """Read every key back; return what is wrong when acknowledged writes are not there."""
+        """Read all keys back. Return a description if acknowledged writes are missing, else None."""
         written = workload.count_written(cluster.read_all(cluster.leader()), serial)
         least = workload.least_written(
             result.requests,
@@ -204,11 +206,13 @@ class Run:
         )
         if written >= least:
             return None
-        return f"{result.requests} writes acknowledged, but only {written} keys carry them"
+        return f"{result.requests} writes acknowledged, but only {written} keys have the new values"
 
 
 def cells(options: Options) -> list[Cell]:
-    """Return what to measure; connections to any node are rounded up to a multiple of three."""
+    """Return the cells to measure. For the target ``any``, connections are rounded up to a multiple of
+    three.
+    """
     found = [
         Cell(name, target, -(-conns // NODES) * NODES if target == "any" else conns)
         for target, name, conns in product(options.targets, WORKLOADS, options.connections)
@@ -218,10 +222,10 @@ def cells(options: Options) -> list[Cell]:
 
 
 def measure_memory(kind: type[Cluster], directory: Path, keys: int) -> dict[str, Any]:
-    """Return resident memory of a fresh cluster and of the same one with ``keys`` keys, leader first.
+    """Return each node's resident memory, leader first, before and after loading ``keys`` keys.
 
     Raises:
-        HarnessError: it did not start, or did not take all keys.
+        HarnessError: The cluster did not start, or a write failed.
     """
     with running(kind, directory) as cluster:
         time.sleep(SETTLE_S)
