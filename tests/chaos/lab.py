@@ -1,4 +1,4 @@
-"""Nodes on machines of their own: the cluster that the faults are done to."""
+"""A cluster for fault injection, in which each node runs on its own simulated machine."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ VOLUME_MIB = 128
 
 @dataclass
 class LabNode(Node):
-    """A node's process on a machine."""
+    """A node process that runs in the namespaces of a ``Machine``."""
 
     machine: Machine = None  # type: ignore[assignment]  # follows fields with defaults
     volume: Volume | None = None
     left_behind: list[Path] = field(default_factory=list)
     life_at: int = 0
-    """Where this life's lines begin in the log."""
+    """Offset in the log file at which the output of the current process begins."""
 
     @property
     def data(self) -> Path:
-        """As the node sees it; ``seen_data`` is the way for this process."""
+        """The data directory as the node sees it. The test process uses ``seen_data``."""
         base = self.volume.path if self.volume is not None else self.directory
         return base / "data"
 
@@ -53,20 +53,20 @@ class LabNode(Node):
 
     @property
     def clock(self) -> Path:
-        """What libfaketime adds to the clock of the day."""
+        """The file that holds libfaketime's offset to the wall clock."""
         return self.directory / "clock"
 
     def start(self, *strace: str) -> None:
-        """Start the process, under strace if arguments for it are given.
+        """Start the process, under strace if strace arguments are given.
 
-        strace runs as the node's grandchild (``-D``): the process id is the node's own.
+        strace runs as the node's grandchild (``-D``), so the process ID is that of the node.
         """
         inside: list[str] = []
         if strace:
             trace = self.directory / "strace"
-            # Not --seccomp-bpf, which would be quicker: with it no injected signal is delivered.
+            # --seccomp-bpf would be faster, but injected signals are not delivered with it.
             inside = [str(tool("strace")), "-D", "-f", "-y", "-o", str(trace), *strace]
-        # What is to be traced, or has another clock, is a program from its first moment.
+        # Tracing, a fake clock and a planted bug need a new interpreter instead of the launcher.
         is_fresh = strace or "LD_PRELOAD" in self.environment or self.module != ("kvnode",)
         self.wrapper = self.machine.wrapper(*inside) if is_fresh else []
         self.machine_pid = self.machine.pid
@@ -81,21 +81,21 @@ class LabNode(Node):
             ]
 
     async def started(self, timeout_s: float = 30.0) -> None:
-        """Wait until this life is under way: before, a signal finds no handler."""
+        """Wait until the process has logged its start, and so has installed its signal handlers."""
         deadline = time.monotonic() + timeout_s
         while b'"node_started"' not in self.log.read_bytes()[self.life_at :]:
-            assert time.monotonic() < deadline, f"{self.name} does not start"
-            assert self.is_running, f"{self.name} ended while it started"
+            assert time.monotonic() < deadline, f"{self.name} did not start in time"
+            assert self.is_running, f"{self.name} exited during startup"
             await asyncio.sleep(0.05)
 
     def tidy(self) -> None:
-        """Remove what libfaketime leaves of a process that was killed."""
+        """Remove the shared memory files that libfaketime leaves when a process is killed."""
         for path in self.left_behind:
             path.unlink(missing_ok=True)
         self.left_behind.clear()
 
     def wipe(self) -> None:
-        """Lose the volume."""
+        """Delete all data, as if the volume were lost."""
         assert not self.is_running
         if self.volume is None:
             super().wipe()
@@ -103,14 +103,14 @@ class LabNode(Node):
             self.volume.wipe()
 
     def set_clock(self, seconds: float) -> None:
-        """Move the clock of the day of this process: so many seconds from the true time."""
+        """Offset the wall clock of the node by ``seconds`` from the real time."""
         beside = self.clock.with_suffix(".new")
         beside.write_text(f"{seconds:+.1f}\n")
         beside.rename(self.clock)
 
     @contextmanager
     def traced(self, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-        """Attach strace to the running process, such as to make its next syncs fail."""
+        """Attach strace to the running process, for example to make its next syncs fail."""
         assert self.process is not None
         trace = self.directory / "strace"
         tracer = subprocess.Popen(
@@ -127,14 +127,14 @@ class LabNode(Node):
             yield tracer
         finally:
             if tracer.poll() is None:
-                tracer.send_signal(signal.SIGINT)  # lets go of the process, which goes on
+                tracer.send_signal(signal.SIGINT)  # detaches, and the node keeps running
                 tracer.wait()
             if tracer.stderr is not None:
                 tracer.stderr.close()
 
 
 class LabCluster(Cluster):
-    """Nodes on machines; requests come from the clients' machine."""
+    """A cluster of nodes on simulated machines. Requests are sent from the client machine."""
 
     def __init__(
         self, lab: Laboratory, nodes: list[LabNode], session: aiohttp.ClientSession
@@ -151,7 +151,7 @@ class LabCluster(Cluster):
         return [node.machine for node in nodes]
 
     async def lab_leader(self, timeout_s: float = 60.0) -> LabNode:
-        """The leader; of two that say so, the one of the later term."""
+        """Wait for a leader. If several nodes claim leadership, return the one with the highest term."""
         deadline = time.monotonic() + timeout_s
         while True:
             await self.leader(max(0.1, deadline - time.monotonic()))
@@ -171,7 +171,7 @@ class LabCluster(Cluster):
 def node_on(
     machine: Machine, name: str, flags: list[str], *, volume_mib: int, fake_clock: bool
 ) -> LabNode:
-    """Prepare a node; it is not started."""
+    """Create a node on a machine without starting it."""
     volume = Volume(machine, volume_mib) if volume_mib else None
     environment = {"PYTHONPATH": str(ROOT)}
     node = LabNode(
@@ -192,8 +192,8 @@ def node_on(
             "FAKETIME_TIMESTAMP_FILE": str(node.clock),
             "FAKETIME_CACHE_DURATION": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            # Else timed waits of threads on the monotonic clock never end in time: the "fix" is for
-            # a C library of another age, and the interpreter's own lock waits that way.
+            # This workaround is meant for old C libraries. With it, timed waits on the monotonic clock
+            # overrun, and the GIL uses such waits.
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         }
     return node
@@ -211,17 +211,17 @@ async def lab_cluster(
     start: bool = True,
     module: tuple[str, ...] = ("kvnode",),
 ) -> AsyncIterator[LabCluster]:
-    """Machines, and on each a node that knows the others by address; all gone at the end.
+    """Create one machine per node, and tear everything down on exit. Nodes join by address.
 
     Args:
-        directory: For logs, images and, without volumes, the data.
-        count: Nodes.
-        flags: More flags for every node.
-        volume_mib: Size of each node's own ext4; 0: data in ``directory``.
-        fake_clock: Let ``LabNode.set_clock`` work, where libfaketime is installed.
-        seed: Of the network's chance.
-        start: Start the nodes.
-        module: What the nodes run, see ``planted``.
+        directory: Holds the logs, the volume images and, without volumes, the data.
+        count: Number of nodes.
+        flags: Extra flags for every node.
+        volume_mib: Size of each node's ext4 volume. With 0, data is stored in ``directory``.
+        fake_clock: Enable ``LabNode.set_clock`` if libfaketime is installed.
+        seed: Seed for random network faults.
+        start: Whether to start the nodes.
+        module: The module that the nodes run, and its arguments. See ``planted``.
     """
     with laboratory(directory, count, seed=seed) as lab:
         joins = [f"--retry-join={machine.address}:{PEER_PORT}" for machine in lab.machines]

@@ -1,4 +1,4 @@
-"""Clients that hold locks, and watchers, which write down what they were told and when."""
+"""Lock clients and prefix watchers that record the responses they receive, with timestamps."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.chaos.processes import Cluster
 
 TTL_S = 5.0
 LOCK_DELAY_S = 1.0
-_ASK_S = 15.0
-"""A node without a leader holds a request for 7 s before it says so."""
+_REQUEST_TIMEOUT_S = 15.0
+"""Request timeout. A node without a leader holds a request for 7 s before it returns an error."""
 
 
 class Asker:
-    """One request after the other, to any node that runs; moves on when one does not answer."""
+    """Sends one request at a time to a running node, and switches nodes if there is no response."""
 
     def __init__(self, made: Cluster, rng: random.Random) -> None:
         self._made = made
@@ -29,7 +29,7 @@ class Asker:
         self._connection: Connection | None = None
 
     async def try_once(self, method: str, target: str, body: bytes = b"") -> Answer | None:
-        """Ask; None when nobody knows what became of it, or nobody was asked."""
+        """Send a request once. Return None if it was not sent, failed or has an unknown outcome."""
         if self._connection is None:
             running = [node for node in self._made.nodes if node.is_running]
             if not running:
@@ -38,7 +38,9 @@ class Asker:
             node = self._rng.choice(running)
             self._connection = Connection(self._made.socket, node.host, node.http_port)
         try:
-            answer = await self._connection.request(method, target, body, timeout_s=_ASK_S)
+            answer = await self._connection.request(
+                method, target, body, timeout_s=_REQUEST_TIMEOUT_S
+            )
         except (NeverSent, NoAnswer):
             self.close()
             await asyncio.sleep(0.02)
@@ -46,7 +48,7 @@ class Asker:
         return answer if answer.status in (200, 404) else None
 
     async def until_answered(self, method: str, target: str, body: bytes = b"") -> Answer:
-        """For what may be done twice."""
+        """Retry a request until it succeeds. The request must be idempotent."""
         while (answer := await self.try_once(method, target, body)) is None:
             self.close()
         return answer
@@ -59,26 +61,26 @@ class Asker:
 
 @dataclass
 class Hold:
-    """A lock that a client was told to have."""
+    """One successful lock acquisition, as the client saw it."""
 
     key: str
     session: str
     index: int
-    """Of the entry that gave it."""
+    """Raft index of the acquisition."""
     told_at: float
     renewed_at: float
-    """When the last renewal that succeeded was sent; the session lives for the TTL from then at least."""
+    """When the last successful renewal was sent. The session must live for at least one TTL from then."""
     released: int = 0
-    """Index of the release; 0: none, or unknown."""
+    """Raft index of the release, or 0 if the lock was not released or the outcome is unknown."""
     release_asked_at: float = 0.0
-    """When a release was asked for of which nobody knows what became; 0: there is none."""
+    """When a release with an unknown outcome was sent, or 0 if there was none."""
     destroyed_at: float = 0.0
-    """When the session's end was asked for; 0: it was not."""
+    """When the request to destroy the session was sent, or 0 if it was not."""
 
 
 @dataclass
 class Notes:
-    """What all clients together saw."""
+    """The observations of all lock clients."""
 
     holds: list[Hold] = field(default_factory=list)
     refused: int = 0
@@ -87,13 +89,13 @@ class Notes:
 
 
 class Locker:
-    """Takes locks and gives them back, lets go of sessions, or abandons them, until told to stop."""
+    """Acquires locks until stopped. It releases each lock, or destroys or abandons the session."""
 
     def __init__(
         self, made: Cluster, number: int, keys: list[str], notes: Notes, stop: asyncio.Event
     ) -> None:
         self._rng = random.Random(f"locker {number}")
-        self._ask = Asker(made, self._rng)
+        self._client = Asker(made, self._rng)
         self._number = number
         self._keys = keys
         self._notes = notes
@@ -101,14 +103,14 @@ class Locker:
 
     async def run(self) -> None:
         while not self._stop.is_set():
-            await self._live()
-        self._ask.close()
+            await self._run_session()
+        self._client.close()
 
-    async def _live(self) -> None:
-        """One session."""
+    async def _run_session(self) -> None:
+        """Create a session, try to acquire one lock with it, and hold the lock for a while."""
         renewed_at = time.monotonic()
         body = {"TTL": f"{TTL_S:g}s", "LockDelay": f"{LOCK_DELAY_S:g}s", "Name": f"c{self._number}"}
-        made = await self._ask.try_once("PUT", "/v1/session/create", json.dumps(body).encode())
+        made = await self._client.try_once("PUT", "/v1/session/create", json.dumps(body).encode())
         if made is None:
             return
         session = json.loads(made.body)["ID"]
@@ -122,9 +124,9 @@ class Locker:
                 if not alive:
                     return
             value = f"{self._number} {session}".encode()
-            answer = await self._ask.try_once("PUT", f"/v1/kv/{key}?acquire={session}", value)
+            answer = await self._client.try_once("PUT", f"/v1/kv/{key}?acquire={session}", value)
             if answer is None:
-                break  # it may come true later: the session ends, and nothing with it
+                break  # the acquisition may still be applied, so destroy the session
             if answer.body == b"true":
                 hold = Hold(key, session, answer.index, time.monotonic(), renewed_at)
                 self._notes.holds.append(hold)
@@ -132,7 +134,7 @@ class Locker:
                 return
             self._notes.refused += 1
             await asyncio.sleep(self._rng.uniform(0.02, 0.3))
-        await self._ask.until_answered("PUT", f"/v1/session/destroy/{session}")
+        await self._client.until_answered("PUT", f"/v1/session/destroy/{session}")
 
     async def _hold(self, hold: Hold) -> None:
         until = time.monotonic() + self._rng.uniform(0.0, 2.5)
@@ -140,45 +142,47 @@ class Locker:
             alive, hold.renewed_at = await self._renew(hold.session, hold.renewed_at)
             if not alive:
                 return
-            seen = await self._ask.try_once("GET", f"/v1/kv/{hold.key}?consistent")
+            seen = await self._client.try_once("GET", f"/v1/kv/{hold.key}?consistent")
             if seen is not None:
                 owner = json.loads(seen.body)[0].get("Session") if seen.status == 200 else None
                 age = time.monotonic() - hold.renewed_at
                 if owner != hold.session and age < TTL_S:
-                    self._complain(f"{hold} was lost after {age:.2f} s to {owner}")
+                    self._record_violation(f"{hold} was lost after {age:.2f} s to {owner}")
             await asyncio.sleep(self._rng.uniform(0.05, 0.4))
         way = self._rng.random()
         if way < 0.6:
             target = f"/v1/kv/{hold.key}?release={hold.session}"
             asked_at = time.monotonic()
-            answer = await self._ask.try_once("PUT", target, b"free")
+            answer = await self._client.try_once("PUT", target, b"free")
             hold.release_asked_at = asked_at if answer is None else 0.0
             if answer is not None and answer.body == b"true":
                 hold.released = answer.index
-                await self._ask.until_answered("PUT", f"/v1/session/destroy/{hold.session}")
+                await self._client.until_answered("PUT", f"/v1/session/destroy/{hold.session}")
                 return
         if way < 0.9:
             hold.destroyed_at = time.monotonic()
-            await self._ask.until_answered("PUT", f"/v1/session/destroy/{hold.session}")
+            await self._client.until_answered("PUT", f"/v1/session/destroy/{hold.session}")
 
     async def _renew(self, session: str, renewed_at: float) -> tuple[bool, float]:
         sent = time.monotonic()
-        answer = await self._ask.try_once("PUT", f"/v1/session/renew/{session}")
+        answer = await self._client.try_once("PUT", f"/v1/session/renew/{session}")
         if answer is None:
             return True, renewed_at
         if answer.status == 200:
             return True, sent
         age = time.monotonic() - renewed_at
         if age < TTL_S:
-            self._complain(f"session {session} was gone {age:.2f} s after a renewal, TTL {TTL_S}")
+            self._record_violation(
+                f"session {session} expired {age:.2f} s after a renewal, TTL {TTL_S}"
+            )
         return False, renewed_at
 
-    def _complain(self, text: str) -> None:
+    def _record_violation(self, text: str) -> None:
         self._notes.violations.append(text)
 
 
 def check_holds(notes: Notes) -> None:
-    """Never two holders by index, no session ended early, lock-delay kept."""
+    """Check mutual exclusion by index, that no session expired early, and that lock-delay held."""
     assert not notes.violations, notes.violations[:5]
     by_key: dict[str, list[Hold]] = {}
     for hold in notes.holds:
@@ -190,7 +194,7 @@ def check_holds(notes: Notes) -> None:
             assert one.session != other.session, (one, other)
             if one.released:
                 assert one.released < other.index, (one, other)
-            elif one.release_asked_at:  # if it came true, no session ended, and there is no delay
+            elif one.release_asked_at:  # a release that was applied causes no lock-delay
                 assert other.told_at >= one.release_asked_at, (one, other)
             elif one.destroyed_at:
                 assert other.told_at >= one.destroyed_at + LOCK_DELAY_S, (one, other)
@@ -199,10 +203,10 @@ def check_holds(notes: Notes) -> None:
 
 
 class Watcher:
-    """Follows a prefix by blocking queries, over all nodes, and keeps what it saw last."""
+    """Watches a prefix with blocking queries on any node, and keeps the latest result."""
 
     def __init__(self, made: Cluster, number: int, prefix: str) -> None:
-        self._ask = Asker(made, random.Random(f"watcher {number}"))
+        self._client = Asker(made, random.Random(f"watcher {number}"))
         self.prefix = prefix
         self.index = 0
         self.state: dict[str, tuple[str, int]] = {}
@@ -212,11 +216,11 @@ class Watcher:
     async def run(self) -> None:
         while True:
             target = f"/v1/kv/{self.prefix}?recurse&wait=10s"
-            answer = await self._ask.try_once(
+            answer = await self._client.try_once(
                 "GET", target + (f"&index={self.index}" if self.index else "")
             )
             if answer is None:
-                self._ask.close()
+                self._client.close()
                 continue
             index = int(answer.headers["x-consul-index"])
             if index < self.index:
@@ -227,7 +231,7 @@ class Watcher:
 
 
 def pairs(answer: Answer) -> dict[str, tuple[str, int]]:
-    """What a recursive read returned: value and ModifyIndex by key."""
+    """Return the value and ModifyIndex of each key in the response to a recursive read."""
     found: list[dict[str, Any]] = json.loads(answer.body) if answer.status == 200 else []
     return {
         item["Key"]: (base64.b64decode(item["Value"] or "").decode(), item["ModifyIndex"])
@@ -238,7 +242,7 @@ def pairs(answer: Answer) -> dict[str, tuple[str, int]]:
 async def write_under(
     made: Cluster, number: int, prefix: str, stop: asyncio.Event, counts: dict[str, int]
 ) -> None:
-    """Put and delete some keys of a prefix until told to stop."""
+    """Put and delete random keys under a prefix until ``stop`` is set."""
     rng = random.Random(f"writer {number}")
     ask = Asker(made, rng)
     sequence = 0

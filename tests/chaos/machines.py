@@ -1,13 +1,13 @@
-"""Machines for real processes: own network, own mounts, own disk; and what this kernel can do for them.
+"""Simulated machines with their own network, mounts and disk, and probes for kernel support.
 
-A *machine* is a process that only waits (``sleep``), in new network and mount namespaces; nodes are
-started inside them. The namespaces have no name, so they, the TUN device and the mounted volume
-are gone when the last process in them is: nothing is left behind, not even when the test itself is
-killed. Each machine's holder ends with the test (``PR_SET_PDEATHSIG``), and so does each node.
+A *machine* is an idle process (``sleep``) in new network and mount namespaces, in which nodes are
+started. The namespaces are anonymous, so they disappear with their last process, together with the TUN
+device and the mounted volume. The idle process and the nodes exit when the test does
+(``PR_SET_PDEATHSIG``), so nothing is left behind even if the test is killed.
 
-Packets go through ``netswitch``; a *volume* is an ext4 in a file, mounted through a loop device, that
-can be filled, and can lose its power (the file system's shutdown ioctl without flushing its log:
-whatever was not synced is lost, as on a real machine).
+Packets pass through ``netswitch``. A *volume* is an ext4 image mounted through a loop device. A test
+can fill it or cut its power. A power cut uses the ext4 shutdown ioctl without flushing the journal, so
+unsynced data is lost as on a real machine.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from typing import Any
 from tests.chaos.netswitch import TUN_DEVICE, Link, enter_network
 
 SUBNET = "10.77.0"
-"""Only inside the namespaces, so that it cannot collide with anything."""
+"""The subnet exists only inside the namespaces, so it cannot collide with a real one."""
 DEVICE = "net0"
 _TOOLS = ("unshare", "nsenter", "setpriv", "ip")
 _PATH = f"{os.environ.get('PATH', '')}:/usr/local/sbin:/usr/sbin:/sbin"
@@ -39,17 +39,17 @@ _NO_LOG_FLUSH = 2
 _FAKETIME = ("/usr/lib/*/faketime/libfaketimeMT.so.1", "/usr/lib*/faketime/libfaketimeMT.so.1")
 ROOT = Path(__file__).parent.parent.parent
 
-# -- what this kernel and this user can do ----------------------------------------------------------
+# -- capability probes ------------------------------------------------------------------------------
 
 
 def tool(name: str) -> str | None:
-    """Path of a program, also where only root usually looks."""
+    """Return the path of a program, also searching the sbin directories."""
     return shutil.which(name, path=_PATH)
 
 
 @cache
 def lacks_machines() -> str:
-    """Why machines cannot be made here; empty when they can."""
+    """Return why machines cannot be created on this host, or an empty string if they can."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "network namespaces need root on Linux"
     missing = [name for name in _TOOLS if tool(name) is None]
@@ -62,12 +62,12 @@ def lacks_machines() -> str:
          "name", DEVICE],
         capture_output=True, check=False, text=True,
     )  # fmt: skip
-    return f"no namespace with a TUN device: {tried.stderr.strip()}" if tried.returncode else ""
+    return f"cannot create a TUN device: {tried.stderr.strip()}" if tried.returncode else ""
 
 
 @cache
 def lacks_strace() -> str:
-    """Why system calls cannot be made to fail here; empty when they can."""
+    """Return why strace cannot inject errors on this host, or an empty string if it can."""
     if tool("strace") is None:
         return "strace is not installed"
     with tempfile.NamedTemporaryFile() as file:
@@ -84,7 +84,7 @@ def lacks_strace() -> str:
 
 @cache
 def lacks_volumes() -> str:
-    """Why a file cannot be mounted as an ext4 here; empty when it can."""
+    """Return why an ext4 image cannot be mounted on this host, or an empty string if it can."""
     missing = [name for name in ("mkfs.ext4", "mount", "umount") if tool(name) is None]
     if missing:
         return f"not installed: {', '.join(missing)}"
@@ -100,12 +100,12 @@ def lacks_volumes() -> str:
              f"{tool('mount')} -o loop '{image}' '{folder}/at'"],
             capture_output=True, check=False, text=True,
         )  # fmt: skip
-    return f"no ext4 in a file: {tried.stderr.strip()}" if tried.returncode else ""
+    return f"cannot mount an ext4 image: {tried.stderr.strip()}" if tried.returncode else ""
 
 
 @cache
 def faketime_library() -> str:
-    """Path of libfaketime; empty when it is not installed or does not work with this interpreter."""
+    """Return the path of libfaketime, or an empty string if it is missing or does not work."""
     for pattern in _FAKETIME:
         for found in sorted(Path("/").glob(pattern.lstrip("/"))):
             tried = subprocess.run(
@@ -126,7 +126,7 @@ def faketime_library() -> str:
 
 
 def lacks_faketime() -> str:
-    """Why clocks cannot be moved here; empty when they can."""
+    """Return why clocks cannot be faked on this host, or an empty string if they can."""
     return "" if faketime_library() else "libfaketime is not installed, or does not work here"
 
 
@@ -134,10 +134,10 @@ def lacks_faketime() -> str:
 
 
 class Machine:
-    """A place for processes: network and mount namespaces, kept by a process that only waits."""
+    """A network namespace and a mount namespace, kept alive by an idle process."""
 
     def __init__(self, number: int, directory: Path) -> None:
-        """Make the namespaces, the device, and the address ``10.77.0.<number>``."""
+        """Create the namespaces and a TUN device with the address ``10.77.0.<number>``."""
         self.number = number
         self.directory = directory
         self.address = f"{SUBNET}.{number}"
@@ -152,7 +152,7 @@ class Machine:
         assert self._holder.stdout is not None
         with self._holder.stdout as said:
             if said.readline() != b"ready\n":
-                raise OSError(f"machine {number} could not be made")
+                raise OSError(f"cannot create machine {number}")
         self.run("ip", "link", "set", "lo", "up")
         self.run("ip", "tuntap", "add", "mode", "tun", "name", DEVICE)
         self.run("ip", "addr", "add", f"{self.address}/24", "dev", DEVICE)
@@ -163,10 +163,10 @@ class Machine:
         return self._holder.pid
 
     def wrapper(self, *inside: str) -> list[str]:
-        """Arguments that run a program in here, with its own process id, ending with the test.
+        """Return a command prefix that executes a program on this machine and kills it with the test.
 
         Args:
-            inside: More arguments between the machine and the program, such as strace's.
+            inside: Arguments to insert before the program, such as a strace command.
         """
         return [str(tool("setpriv")), "--pdeathsig", "KILL", *self._enter, *inside]
 
@@ -175,10 +175,10 @@ class Machine:
         return [str(tool("nsenter")), "--target", str(self.pid), "--net", "--mount", "--"]
 
     def run(self, *command: str, check: bool = True) -> str:
-        """Run a short program in here.
+        """Run a short command on this machine and return its standard output.
 
         Raises:
-            OSError: It failed; the text holds what it said.
+            OSError: The command failed. The message contains its standard error.
         """
         found = tool(command[0]) or command[0]
         done = subprocess.run(
@@ -189,17 +189,17 @@ class Machine:
         return done.stdout
 
     def readdress(self, number: int) -> None:
-        """Give it another address; the old one is gone at once. Ask ``Network.announce`` to route it."""
+        """Replace the machine's address. Call ``Network.announce`` afterwards to route the new one."""
         self.run("ip", "addr", "flush", "dev", DEVICE)
         self.address = f"{SUBNET}.{number}"
         self.run("ip", "addr", "add", f"{self.address}/24", "dev", DEVICE)
 
     def inside(self, path: Path) -> Path:
-        """The name by which this process sees a file of the machine's mounts."""
+        """Translate a path in the machine's mount namespace to one that the test process can open."""
         return Path(f"/proc/{self.pid}/root") / str(path).lstrip("/")
 
     def socket(self, *_: Any) -> socket.socket:
-        """A TCP socket in this machine's network, for a client in this process."""
+        """Create a TCP socket in the machine's network namespace for use by the test process."""
         home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
             enter_network(f"/proc/{self.pid}/ns/net")
@@ -214,7 +214,7 @@ class Machine:
         return made
 
     def close(self) -> None:
-        """End it; the processes in it must have ended. Idempotent."""
+        """Destroy the machine. Its processes must have exited. Idempotent."""
         if self.volume is not None:
             self.volume.unmount()
         self._holder.kill()
@@ -222,10 +222,10 @@ class Machine:
 
 
 class Volume:
-    """An ext4 in a file, mounted in one machine at ``path``."""
+    """An ext4 image that is mounted on one machine at ``path``."""
 
     def __init__(self, machine: Machine, size_mib: int) -> None:
-        """Make and mount it."""
+        """Create, format and mount the image."""
         self.machine = machine
         self.size = size_mib << 20
         self.path = machine.directory / "volume"
@@ -246,23 +246,23 @@ class Volume:
 
     @property
     def seen(self) -> Path:
-        """The mounted directory as this process sees it."""
+        """The mount point as the test process sees it."""
         return self.machine.inside(self.path)
 
     def mount(self) -> None:
-        """Mount it; the file system's own log is replayed if it was not left in good order."""
+        """Mount the volume. ext4 replays its journal after an unclean shutdown."""
         assert not self._mounted
         self.machine.run("mount", "-o", "loop", str(self._image), str(self.path))
         self._mounted = True
 
     def unmount(self) -> None:
-        """Unmount it. Nobody may have a file open in it. Idempotent."""
+        """Unmount the volume, which must have no open files. Idempotent."""
         if self._mounted:
             self.machine.run("umount", str(self.path))
             self._mounted = False
 
     def cut_power(self) -> None:
-        """What was not synced is lost, and every access fails from now on (until mounted again)."""
+        """Discard unsynced data. Every access fails until the volume is mounted again."""
         fd = os.open(self.seen, os.O_RDONLY)
         try:
             fcntl.ioctl(fd, _EXT4_IOC_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
@@ -270,25 +270,25 @@ class Volume:
             os.close(fd)
 
     def wipe(self) -> None:
-        """A new, empty volume takes its place."""
+        """Replace the volume with an empty one."""
         self.unmount()
         self._format()
         self.mount()
 
     def free_bytes(self) -> int:
-        """Bytes that may still be written."""
+        """Return the free space in bytes."""
         found = os.statvfs(self.seen)
         return found.f_bavail * found.f_frsize
 
     def fill(self, leave: int) -> None:
-        """Fill it until so many bytes are free, with a file of somebody else's."""
+        """Grow a ballast file until only ``leave`` bytes are free."""
         ballast = self.seen / "ballast"
         with ballast.open("ab") as file:
             while (step := min(self.free_bytes() - leave, 1 << 20)) > 4096:
                 os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, step)
 
     def relieve(self) -> None:
-        """Give the space back. Idempotent."""
+        """Delete the ballast file that ``fill`` created. Idempotent."""
         (self.seen / "ballast").unlink(missing_ok=True)
 
 
@@ -296,10 +296,10 @@ class Volume:
 
 
 class Network:
-    """The machines' network: a switch process, and the faults of each link."""
+    """Controls the switch process that connects the machines, and the faults of each link."""
 
     def __init__(self, machines: Sequence[Machine], *, seed: int = 0) -> None:
-        """Connect the machines."""
+        """Start the switch and attach the machines to it."""
         self._machines = list(machines)
         self._links: dict[tuple[int, int], Link] = {}
         script = Path(__file__).with_name("netswitch.py")
@@ -313,33 +313,33 @@ class Network:
         self.announce()
 
     def announce(self) -> None:
-        """Let the switch know where each address is now."""
+        """Send the current address of each machine to the switch."""
         self._command({"addresses": {m.address: m.number for m in self._machines}})
 
     def set(self, links: dict[tuple[Machine, Machine], Link]) -> None:
-        """Change some links, each one direction (from, to); a perfect one is ``Link()``."""
+        """Configure directed links, keyed by (source, target). ``Link()`` has no faults."""
         for (source, target), link in links.items():
             self._links[source.number, target.number] = link
         self._send()
 
     def cut(self, side: Sequence[Machine], other: Sequence[Machine], *, both: bool = True) -> None:
-        """Cut everything from ``side`` to ``other``, and back unless ``both`` is false."""
+        """Drop all packets from ``side`` to ``other``, and in reverse unless ``both`` is false."""
         links = {(a, b): Link(cut=True) for a in side for b in other if a is not b}
         if both:
             links |= {(b, a): link for (a, b), link in links.items()}
         self.set(links)
 
     def everywhere(self, among: Sequence[Machine], link: Link) -> None:
-        """The same fault on all links among these."""
+        """Apply the same fault to every link between the given machines."""
         self.set({(a, b): link for a in among for b in among if a is not b})
 
     def heal(self) -> None:
-        """All links are perfect again."""
+        """Remove all network faults."""
         self._links.clear()
         self._send()
 
     def counts(self) -> dict[str, int]:
-        """Packets carried, cut, lost, duplicated, delayed."""
+        """Return the switch's packet counters: carried, cut, lost, duplicated, delayed and refused."""
         answer = self._command({"count": True})
         return {name: int(value) for name, value in answer.items() if name != "ok"}
 
@@ -357,11 +357,11 @@ class Network:
         self._process.stdin.flush()
         answer = json.loads(self._process.stdout.readline() or b"{}")
         if not answer.get("ok"):
-            raise OSError(f"the switch refused {command}: {answer.get('error', 'it has ended')}")
+            raise OSError(f"the switch rejected {command}: {answer.get('error', 'it exited')}")
         return dict(answer)
 
     def close(self) -> None:
-        """End the switch. Idempotent."""
+        """Stop the switch. Idempotent."""
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
@@ -371,16 +371,16 @@ class Network:
 
 @contextmanager
 def laboratory(directory: Path, count: int, *, seed: int = 0) -> Iterator[Laboratory]:
-    """Make ``count`` machines for nodes and one for clients, connected; take all down at the end.
+    """Create and connect ``count`` node machines and one client machine. Destroy them on exit.
 
-    Processes that were started in the machines must have been ended before.
+    The caller must first stop all processes that it started on the machines.
     """
     made: list[Machine] = []
     network: Network | None = None
     try:
         for number in range(1, count + 2):
             machine = Machine(number, directory / f"machine-{number}")
-            made.append(machine)  # one by one: what was made is closed when the next one fails
+            made.append(machine)  # one at a time, so that a failure closes the earlier ones
         network = Network(made, seed=seed)
         yield Laboratory(made[:count], made[count], network)
     finally:
@@ -391,10 +391,9 @@ def laboratory(directory: Path, count: int, *, seed: int = 0) -> Iterator[Labora
 
 
 class Laboratory:
-    """Machines for nodes, one for the clients, and the network among them."""
+    """The node machines, the client machine and the network between them."""
 
     def __init__(self, machines: list[Machine], clients: Machine, network: Network) -> None:
-        """Only groups them."""
         self.machines = machines
         self.clients = clients
         self.network = network

@@ -1,9 +1,9 @@
-"""What is done to the cluster: kinds of faults, drawn at random from a seed, each healed before it ends.
+"""Injects faults into a cluster, chosen at random from a seed.
 
-A *fault* is a coroutine of ``Nemesis`` that breaks something, holds it, heals it, and returns a few words
-on what it did. Network faults and all others may run at the same time, two of one sort may not, so
-that a fault knows what it may expect. Nothing here decides whether the cluster behaved: the clients'
-history does (``verdict``), and the bound on the time until writes are acknowledged again.
+A *fault* is a coroutine of ``Nemesis`` that breaks something, waits, repairs it and returns a short
+description. One network fault and one other fault may overlap. Two of the same group may not, so that
+each fault can rely on the state it finds. This module checks that nodes keep running and that writes
+resume in time. ``verdict`` checks correctness from the clients' history.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from tests.chaos.verdict import healthy
 from tests.chaos.workload import Workload
 
 RECOVERY_S_MAX = 20.0
-"""Writes are acknowledged again within this after healing: ten election time-outs of up to two seconds."""
+"""Writes must resume within this time after a fault: ten election timeouts of up to two seconds."""
 EXIT_S_MAX = 15.0
-"""A node whose disk failed is gone within this; traffic makes it sync many times a second."""
+"""A node must exit within this time of a disk failure. Under load it syncs many times a second."""
 DIED_OF_DISK = 1
 """Exit code of a node whose disk failed (RC-8)."""
 
@@ -46,31 +46,31 @@ CLOCK = ("clock_jump_one", "clock_jump_all")
 
 
 def kinds(*, volumes: bool) -> dict[str, str]:
-    """Every kind of fault, and why it cannot be done here; empty when it can."""
+    """Map each kind of fault to the reason why it is unavailable, or to an empty string."""
     reasons = dict.fromkeys((*NETWORK, *OTHER), "")
     reasons |= dict.fromkeys(STRACE, lacks_strace())
-    reasons |= dict.fromkeys(VOLUME, "" if volumes else "no volume of its own for each node")
+    reasons |= dict.fromkeys(VOLUME, "" if volumes else "the nodes have no volumes of their own")
     reasons |= dict.fromkeys(CLOCK, lacks_faketime())
     return reasons
 
 
 @dataclass
 class Nemesis:
-    """Does faults to a cluster, one step after the other."""
+    """Injects faults into a cluster, one step at a time."""
 
     cluster: LabCluster
     load: Workload
     rng: random.Random
     volumes: bool
     done: list[tuple[str, str]] = field(default_factory=list)
-    """Kind and description of each fault done."""
+    """Kind and description of each injected fault."""
     recoveries: list[float] = field(default_factory=list)
-    """Seconds from healing to the first acknowledged write, per step."""
+    """For each step, the seconds from the end of the fault to the first acknowledged write."""
     _bags: dict[bool, list[str]] = field(default_factory=dict)
     _readdressed: int = 0
 
     def _draw(self, network: bool) -> str:
-        """The next kind; every kind comes once before any comes again."""
+        """Pick the next kind of fault. Every kind is used once before any is repeated."""
         bag = self._bags.get(network)
         if not bag:
             known = kinds(volumes=self.volumes)
@@ -80,7 +80,7 @@ class Nemesis:
         return bag.pop()
 
     async def step(self) -> None:
-        """One fault, or two at a time; then wait until writes are acknowledged again."""
+        """Inject one fault or two concurrent ones, then wait until writes are acknowledged again."""
         first = self.rng.random()
         chosen = []
         if first < 0.55:
@@ -93,12 +93,12 @@ class Nemesis:
         for kind, what in zip(chosen, done, strict=True):
             self.done.append((kind, what))
         silent = [node.name for node in self.cluster.lab_nodes if not node.is_running]
-        assert not silent, f"{silent} ended by themselves during {chosen}\n{self.cluster.tails()}"
-        assert not self.load.failed, "a client has ended"
+        assert not silent, f"{silent} exited unexpectedly during {chosen}\n{self.cluster.tails()}"
+        assert not self.load.failed, "a client exited unexpectedly"
         recovery = await self.load.first_after(healed, RECOVERY_S_MAX)
         self.recoveries.append(recovery)
-        words = "; ".join(f"{kind}: {what}" for kind, what in zip(chosen, done, strict=True))
-        print(f"{healed - began:5.1f} s, then {recovery:4.2f} s  {words}", flush=True)
+        description = "; ".join(f"{kind}: {what}" for kind, what in zip(chosen, done, strict=True))
+        print(f"{healed - began:5.1f} s, then {recovery:4.2f} s  {description}", flush=True)
         if self.rng.random() < 0.5:
             await asyncio.sleep(self.rng.uniform(0.2, 2.0))
 
@@ -110,7 +110,7 @@ class Nemesis:
         await asyncio.sleep(self.rng.uniform(least, most))
 
     async def _leader(self) -> LabNode:
-        """Who leads now; anybody when that is not clear at once."""
+        """Return the current leader, or a random node if none reports leadership promptly."""
         for node in self.cluster.lab_nodes:
             if node.is_running:
                 try:
@@ -123,7 +123,7 @@ class Nemesis:
         return self.rng.choice(self.cluster.lab_nodes)
 
     async def _victim(self) -> tuple[LabNode, str]:
-        """A node, the leader half of the time, and what it was."""
+        """Pick a node, the leader half of the time, and return it with a description."""
         leader = await self._leader()
         if self.rng.random() < 0.5:
             return leader, f"{leader.name} (leader)"
@@ -133,25 +133,25 @@ class Nemesis:
     # -- network -----------------------------------------------------------------------------------
 
     async def _cut(
-        self, side: list[LabNode], other: list[LabNode], words: str, *, both: bool = True
+        self, side: list[LabNode], other: list[LabNode], description: str, *, both: bool = True
     ) -> str:
         machines = self.cluster.machines
         self.cluster.network.cut(machines(side), machines(other), both=both)
         await self._hold(2.0, 6.0)
         self.cluster.network.heal()
-        return words
+        return description
 
-    async def _everywhere(self, link: Link, words: str) -> str:
+    async def _everywhere(self, link: Link, description: str) -> str:
         self.cluster.network.everywhere(self.cluster.lab.machines, link)
         await self._hold(3.0, 7.0)
         self.cluster.network.heal()
-        return words
+        return description
 
     async def halves(self) -> str:
         nodes = self.rng.sample(self.cluster.lab_nodes, len(self.cluster.lab_nodes))
         at = self.rng.randrange(1, len(nodes))
-        words = f"{_names(nodes[:at])} | {_names(nodes[at:])}"
-        return await self._cut(nodes[:at], nodes[at:], words)
+        description = f"{_names(nodes[:at])} | {_names(nodes[at:])}"
+        return await self._cut(nodes[:at], nodes[at:], description)
 
     async def leader_isolated(self) -> str:
         leader = await self._leader()
@@ -165,29 +165,29 @@ class Nemesis:
         self.cluster.network.everywhere(self.cluster.lab.machines, Link(cut=True))
         await self._hold(1.0, 4.0)
         self.cluster.network.heal()
-        return "nobody hears anybody"
+        return "all links cut"
 
     async def leader_mute(self) -> str:
         leader = await self._leader()
-        words = f"{leader.name} hears, but is not heard"
-        return await self._cut([leader], self.cluster.followers(leader), words, both=False)
+        description = f"{leader.name} can receive but not send"
+        return await self._cut([leader], self.cluster.followers(leader), description, both=False)
 
     async def leader_deaf(self) -> str:
         leader = await self._leader()
-        words = f"{leader.name} is heard, but hears nobody"
-        return await self._cut(self.cluster.followers(leader), [leader], words, both=False)
+        description = f"{leader.name} can send but not receive"
+        return await self._cut(self.cluster.followers(leader), [leader], description, both=False)
 
     async def one_way_link(self) -> str:
         a, b = self.rng.sample(self.cluster.lab_nodes, 2)
         return await self._cut([a], [b], f"{a.name} -x-> {b.name}", both=False)
 
     async def bridge(self) -> str:
-        """Two sides that see each other only through one node that sees both (RC-18)."""
+        """Partition the cluster into two sides, with one node that can reach both (RC-18)."""
         nodes = self.rng.sample(self.cluster.lab_nodes, len(self.cluster.lab_nodes))
         middle, *rest = nodes
         half = len(rest) // 2
-        words = f"{_names(rest[:half])} | {_names(rest[half:])}, both see {middle.name}"
-        return await self._cut(rest[:half], rest[half:], words)
+        description = f"{_names(rest[:half])} | {_names(rest[half:])}, both see {middle.name}"
+        return await self._cut(rest[:half], rest[half:], description)
 
     async def flapping(self) -> str:
         leader = await self._leader()
@@ -198,7 +198,7 @@ class Nemesis:
             await self._hold(0.1, 0.6)
             self.cluster.network.heal()
             await self._hold(0.1, 0.6)
-        return f"{leader.name} away {times} times"
+        return f"{leader.name} partitioned {times} times"
 
     async def slow_network(self) -> str:
         link = Link(delay_ms=self.rng.uniform(5, 60), jitter_ms=self.rng.uniform(0, 60))
@@ -247,17 +247,17 @@ class Nemesis:
         )
         await self._hold(2.0, 5.0)
         self.cluster.network.heal()
-        return "requests and answers lost"
+        return "requests and responses lost"
 
     # -- processes ---------------------------------------------------------------------------------
 
-    async def _pause(self, nodes: list[LabNode], words: str) -> str:
+    async def _pause(self, nodes: list[LabNode], description: str) -> str:
         for node in nodes:
             node.signal(SIGSTOP)
         await self._hold(0.5, 6.0)
         for node in nodes:
             node.signal(SIGCONT)
-        return words
+        return description
 
     async def pause_leader(self) -> str:
         leader = await self._leader()
@@ -268,38 +268,38 @@ class Nemesis:
         return await self._pause([follower], follower.name)
 
     async def pause_all(self) -> str:
-        return await self._pause(list(self.cluster.lab_nodes), "everybody")
+        return await self._pause(list(self.cluster.lab_nodes), "all nodes")
 
     async def stutter(self) -> str:
-        """A node that runs a fifth of the time: its clock is slow, it believes old news for longer."""
-        victim, words = await self._victim()
-        return await self._stutter(victim, words)
+        """Let a node run only a fifth of the time, so that it acts on outdated state for longer."""
+        victim, description = await self._victim()
+        return await self._stutter(victim, description)
 
     async def stutter_leader(self) -> str:
         leader = await self._leader()
         return await self._stutter(leader, leader.name)
 
-    async def _stutter(self, victim: LabNode, words: str) -> str:
+    async def _stutter(self, victim: LabNode, description: str) -> str:
         until = time.monotonic() + self.rng.uniform(2.0, 6.0)
         while time.monotonic() < until:
             victim.signal(SIGSTOP)
             await self._hold(0.05, 0.3)
             victim.signal(SIGCONT)
             await self._hold(0.01, 0.06)
-        return words
+        return description
 
-    async def _kill(self, nodes: list[LabNode], words: str) -> str:
+    async def _kill(self, nodes: list[LabNode], description: str) -> str:
         for node in nodes:
             node.kill()
         if self.rng.random() < 0.5:
             await self._hold(0.1, 4.0)
         for node in nodes:
             node.start()
-        return words
+        return description
 
     async def kill_one(self) -> str:
-        victim, words = await self._victim()
-        return await self._kill([victim], words)
+        victim, description = await self._victim()
+        return await self._kill([victim], description)
 
     async def kill_leader(self) -> str:
         leader = await self._leader()
@@ -312,27 +312,27 @@ class Nemesis:
 
     async def kill_all(self) -> str:
         nodes = self.cluster.lab_nodes
-        return await self._kill(self.rng.sample(nodes, len(nodes)), "everybody")
+        return await self._kill(self.rng.sample(nodes, len(nodes)), "all nodes")
 
     async def _stop(self, node: LabNode) -> None:
         await node.started()
         code = await asyncio.to_thread(node.stop)
-        assert code == 0, f"{node.name} stopped with {code}\n{self.cluster.tails()}"
+        assert code == 0, f"{node.name} exited with {code}\n{self.cluster.tails()}"
 
     async def stop_one(self) -> str:
-        """In good order: SIGTERM, leadership handed over, and back."""
-        victim, words = await self._victim()
+        """Shut a node down gracefully with SIGTERM, which transfers leadership, and restart it."""
+        victim, description = await self._victim()
         await self._stop(victim)
         await self._hold(0.0, 2.0)
         victim.start()
-        return words
+        return description
 
     async def roll(self) -> str:
         for node in self.cluster.lab_nodes:
             await self._stop(node)
             node.start()
             await self._hold(0.5, 1.5)
-        return "each in turn"
+        return "rolling restart"
 
     async def transfer_leader(self) -> str:
         leader = await self._leader()
@@ -346,31 +346,31 @@ class Nemesis:
                 statuses.append(0)
             await self._hold(0.3, 1.0)
             leader = await self._leader()
-        return f"asked {len(statuses)} times: {statuses}"
+        return f"requested {len(statuses)} times: {statuses}"
 
     async def new_address(self) -> str:
-        victim, words = await self._victim()
+        victim, description = await self._victim()
         victim.kill()
         self._readdressed += 1
         number = 100 + self._readdressed
         victim.machine.readdress(number)
         self.cluster.network.announce()
         victim.start()
-        return f"{words} is now {victim.machine.address}"
+        return f"{description} is now {victim.machine.address}"
 
     async def lost_volume(self) -> str:
-        """RC-49. Over when the new incarnation votes: a second loss before that is one too many."""
-        victim, words = await self._victim()
+        """Wipe a node (RC-49). Wait until it votes again, because an earlier second loss is unsafe."""
+        victim, description = await self._victim()
         victim.kill()
         victim.wipe()
         victim.start()
         await healthy(self.cluster)
-        return words
+        return description
 
     # -- system calls ------------------------------------------------------------------------------
 
-    async def _until_ended(self, node: LabNode) -> int | None:
-        """Its exit code; None when nothing happened to it."""
+    async def _wait_for_exit(self, node: LabNode) -> int | None:
+        """Return the node's exit code, or None if it is still running after ``EXIT_S_MAX``."""
         assert node.process is not None
         deadline = time.monotonic() + EXIT_S_MAX
         while time.monotonic() < deadline:
@@ -380,59 +380,60 @@ class Nemesis:
         return None
 
     async def kill_at_sync(self) -> str:
-        victim, words = await self._victim()
+        victim, description = await self._victim()
         number = self.rng.randrange(1, 25)
         inject = f"inject=fdatasync:signal=KILL:when={number}"
         with victim.traced("-e", "trace=fdatasync", "-e", inject):
-            code = await self._until_ended(victim)
+            code = await self._wait_for_exit(victim)
         if code is None:
-            return f"{words} did not sync {number} times"
+            return f"{description} did not sync {number} times"
         assert code == -9, (code, self.cluster.tails())
         victim.start()
-        return f"{words} at sync {number}"
+        return f"{description} at sync {number}"
 
     async def eio_on_sync(self) -> str:
-        """Once: the next sync would succeed, if there were one."""
+        """Fail a single sync, so that a retry would succeed."""
         return await self._disk_error("fdatasync:error=EIO:when=1", "fdatasync")
 
     async def disk_full_error(self) -> str:
         return await self._disk_error("pwrite64:error=ENOSPC:when=1+", "pwrite64")
 
     async def _disk_error(self, inject: str, call: str) -> str:
-        victim, words = await self._victim()
+        victim, description = await self._victim()
         with victim.traced("-e", f"trace={call}", "-e", f"inject={inject}"):
-            code = await self._until_ended(victim)
+            code = await self._wait_for_exit(victim)
         if code is None:
             trace = (victim.directory / "strace").read_text(errors="replace")
-            assert "INJECTED" not in trace, f"{victim.name} goes on after an error of its disk"
-            return f"{words} did not {call} at all"
+            assert "INJECTED" not in trace, f"{victim.name} kept running after a disk error"
+            return f"{description} never called {call}"
         assert code == DIED_OF_DISK, (code, self.cluster.tails())
-        # It may still have been starting, after an earlier fault.
+        # The node may still have been starting after an earlier fault.
         said = victim.events("node_must_stop", "node_cannot_start")[-1]["error"]
-        # "Seen error" is what RocksDB tells a write that comes between a failed sync and the report of it.
+        # RocksDB returns "Seen error" for a write that arrives after a sync failed but before the
+        # failure is reported.
         assert re.search("Input/output error|No space left on device|Seen error", said), said
         victim.start()
-        return words
+        return description
 
     async def slow_disk(self) -> str:
-        victim, words = await self._victim()
+        victim, description = await self._victim()
         delay_ms = self.rng.choice((20, 100, 400))
         inject = f"inject=fdatasync:delay_exit={delay_ms * 1000}"
         with victim.traced("-e", "trace=fdatasync", "-e", inject):
             await self._hold(2.0, 6.0)
-        return f"{words}: {delay_ms} ms for each sync"
+        return f"{description}: {delay_ms} ms for each sync"
 
     # -- volumes -----------------------------------------------------------------------------------
 
     async def volume_nearly_full(self) -> str:
-        victim, words = await self._victim()
+        victim, description = await self._victim()
         volume = victim.volume
         assert volume is not None
         leave = volume.size // self.rng.choice((6, 12))
         await asyncio.to_thread(volume.fill, leave)
         await self._hold(2.0, 6.0)
         await asyncio.to_thread(volume.relieve)
-        return f"{words}: {leave >> 20} MiB left"
+        return f"{description}: {leave >> 20} MiB left"
 
     async def _lose_power(self, nodes: list[LabNode]) -> None:
         for node in nodes:
@@ -449,13 +450,13 @@ class Nemesis:
             node.start()
 
     async def power_cut_one(self) -> str:
-        victim, words = await self._victim()
+        victim, description = await self._victim()
         await self._lose_power([victim])
-        return words
+        return description
 
     async def power_cut_all(self) -> str:
         await self._lose_power(list(self.cluster.lab_nodes))
-        return "everybody"
+        return "all nodes"
 
     # -- clocks ------------------------------------------------------------------------------------
 
@@ -469,14 +470,14 @@ class Nemesis:
 
     async def clock_jump_one(self) -> str:
         victim, _ = await self._victim()
-        words = self._jump([victim])
-        await self._hold(2.5, 4.5)  # libfaketime looks every second or two
-        return words
+        description = self._jump([victim])
+        await self._hold(2.5, 4.5)  # libfaketime rereads the offset every second or two
+        return description
 
     async def clock_jump_all(self) -> str:
-        words = self._jump(list(self.cluster.lab_nodes))
-        await self._hold(2.5, 4.5)  # libfaketime looks every second or two
-        return words
+        description = self._jump(list(self.cluster.lab_nodes))
+        await self._hold(2.5, 4.5)  # libfaketime rereads the offset every second or two
+        return description
 
 
 def _names(nodes: list[LabNode]) -> str:

@@ -1,20 +1,19 @@
-"""A network switch in user space: carries IP packets between namespaces, and mishandles them on request.
+"""A user-space network switch that forwards IP packets between namespaces and injects faults.
 
-Each machine of a test has a TUN device in its own network namespace; this process holds the other end
-of all of them. What a real network does wrong is done here, per direction of each link: cut, lose, delay,
-reorder, duplicate. Nothing is asked of the kernel but namespaces and TUN, so it works where netem, nftables
-and device-mapper are missing.
+Each machine has a TUN device in its own network namespace, and this process holds the other end of
+every device. For each direction of each link, it can cut the link or drop, delay, reorder and duplicate
+packets. It needs only namespaces and TUN from the kernel, so it works without netem or nftables.
 
-Run as a program of its own (``python netswitch.py``), so that a busy test does not slow the network.
-It speaks JSON lines: a command on standard input, an answer on standard output, and it ends when its
-input does; nothing of it remains then.
+The switch runs as a separate process (``python netswitch.py``), so that a busy test does not slow the
+network. It reads one JSON command per line from standard input, writes one response per line to
+standard output, and exits when its input is closed.
 
     {"attach": {"port": 1, "pid": 4711, "device": "net0"}}
     {"addresses": {"10.77.0.1": 1}}
     {"links": [{"source": 1, "target": 2, "cut": true}, {"source": 2, "target": 1, "loss": 0.1}]}
     {"count": true}
 
-``links`` replaces all rules; a link that is not named is perfect.
+``links`` replaces all rules. A link that is not listed has no faults.
 """
 
 from __future__ import annotations
@@ -41,30 +40,30 @@ CLONE_NEWNET = 0x40000000
 
 PACKET_BYTES_MAX = 65536
 DELAYED_MAX = 20_000
-"""Packets on their way; more are lost, as in a router whose queue is full."""
+"""Limit on delayed packets. Further ones are dropped, as by a router with a full queue."""
 _BATCH = 32
-"""Packets taken from one device before the others get their turn."""
+"""Number of packets read from one device before the other devices are served."""
 _ADDRESS_AT = 16
-"""Where an IPv4 packet names its target."""
+"""Offset of the destination address in an IPv4 header."""
 
 
 @dataclass(frozen=True)
 class Link:
-    """How one direction between two ports behaves. The default is a perfect wire."""
+    """The faults of one direction between two ports. The default has none."""
 
     cut: bool = False
     loss: float = 0.0
-    """Share of packets that vanish, 0 to 1."""
+    """Fraction of packets that are dropped, from 0 to 1."""
     duplicate: float = 0.0
-    """Share of packets that arrive twice."""
+    """Fraction of packets that are delivered twice."""
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
-    """Added to the delay, evenly spread: later packets overtake earlier ones."""
+    """Maximum of a uniformly distributed extra delay, which reorders packets."""
 
 
 @dataclass
 class Counts:
-    """What became of the packets."""
+    """Packet counters by outcome."""
 
     carried: int = 0
     cut: int = 0
@@ -72,14 +71,14 @@ class Counts:
     duplicated: int = 0
     delayed: int = 0
     refused: int = 0
-    """The receiving namespace's device did not take it, or nobody has the address."""
+    """Packets for an unknown address, or that the receiving device did not accept."""
 
 
 def enter_network(path: str) -> None:
-    """Move the calling thread into a network namespace, ``/proc/<pid>/ns/net``.
+    """Move the calling thread into the network namespace at ``path`` (``/proc/<pid>/ns/net``).
 
     Raises:
-        OSError: There is none, or this process may not.
+        OSError: The namespace does not exist, or permission is denied.
     """
     libc = ctypes.CDLL(None, use_errno=True)
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -93,7 +92,7 @@ def enter_network(path: str) -> None:
 
 @dataclass
 class Switch:
-    """All ports and their links."""
+    """The ports, the routing table and the link faults."""
 
     rng: random.Random
     ports: dict[int, int] = field(default_factory=dict)
@@ -106,7 +105,7 @@ class Switch:
     _number: int = 0
 
     def attach(self, port: int, pid: int, device: str) -> int:
-        """Take the far end of a TUN device that lives in another process's network namespace."""
+        """Open a TUN device in another process's network namespace and return its descriptor."""
         own = f"/proc/{os.getpid()}/ns/net"
         home = os.open(own, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -123,7 +122,7 @@ class Switch:
         return fd
 
     def handle(self, command: dict[str, Any]) -> dict[str, Any]:
-        """Execute one command; see the module's text."""
+        """Execute one of the commands listed in the module docstring, except ``attach``."""
         match command:
             case {"addresses": dict(addresses)}:
                 self.routes = {
@@ -140,7 +139,7 @@ class Switch:
         return {}
 
     def receive(self, port: int, packet: bytes) -> None:
-        """Decide what becomes of one packet that ``port`` sent."""
+        """Forward, delay, duplicate or drop a packet that arrived on ``port``."""
         target = self.routes.get(packet[_ADDRESS_AT : _ADDRESS_AT + 4])
         if target is None or packet[0] >> 4 != 4:
             self.counts.refused += 1
@@ -173,7 +172,7 @@ class Switch:
                 self.counts.lost += 1
 
     def deliver_due(self, now: float) -> float | None:
-        """Deliver what is due; return the seconds until the next, None when nothing waits."""
+        """Deliver due packets. Return the seconds until the next one, or None if none is queued."""
         while self._delayed and self._delayed[0][0] <= now:
             _, _, target, packet = heapq.heappop(self._delayed)
             self._deliver(target, packet)
@@ -191,7 +190,7 @@ class Switch:
 
 
 def run(seed: int) -> None:
-    """Carry packets and obey commands until standard input ends."""
+    """Forward packets and execute commands until standard input is closed."""
     switch = Switch(random.Random(seed))
     poll = select.epoll()
     poll.register(0, select.EPOLLIN)
@@ -206,7 +205,7 @@ def run(seed: int) -> None:
                     return
                 *lines, pending = (pending + data).split(b"\n")
                 for line in lines:
-                    answer = _obey(switch, poll, port_of, line)
+                    answer = _execute(switch, poll, port_of, line)
                     sys.stdout.write(json.dumps(answer) + "\n")
                     sys.stdout.flush()
                 continue
@@ -217,12 +216,12 @@ def run(seed: int) -> None:
             for _ in range(_BATCH):
                 try:
                     packet = os.read(fd, PACKET_BYTES_MAX)
-                except OSError:  # nothing more
+                except OSError:  # no more packets
                     break
                 switch.receive(port, packet)
 
 
-def _obey(
+def _execute(
     switch: Switch, poll: select.epoll, port_of: dict[int, int], line: bytes
 ) -> dict[str, Any]:
     try:

@@ -1,8 +1,8 @@
-"""An HTTP client that does exactly what it is told, and knows what it has sent.
+"""A minimal HTTP client that never retries.
 
-Ordinary client libraries send a request a second time when a kept connection breaks under it. In a
-history of operations that would be a lie, so here: one request is written once, and an error says
-whether a byte of it may have left.
+Ordinary client libraries resend a request when a keep-alive connection breaks, which would falsify a
+recorded history of operations. This client writes each request once, and its exceptions tell whether
+any byte may have been sent.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Answer:
-    """One response. Header names are in lower case."""
+    """An HTTP response. Header names are in lower case."""
 
     status: int
     headers: dict[str, str]
@@ -23,20 +23,20 @@ class Answer:
 
     @property
     def index(self) -> int:
-        """What ``X-Kvnode-Index`` says."""
+        """The value of the ``X-Kvnode-Index`` header."""
         return int(self.headers["x-kvnode-index"])
 
 
 class NeverSent(Exception):
-    """No byte of the request left: it certainly has no effect."""
+    """No byte of the request was sent, so it had no effect."""
 
 
 class NoAnswer(Exception):
-    """The request was sent, wholly or partly, and no whole answer came back."""
+    """All or part of the request was sent, but no complete response arrived."""
 
 
 class Connection:
-    """One kept connection to one address; opened when needed, dropped at the first trouble."""
+    """A keep-alive connection to one address. It is opened on demand and closed on any error."""
 
     def __init__(self, make_socket: Callable[[], socket.socket], host: str, port: int) -> None:
         self._make_socket = make_socket
@@ -47,11 +47,11 @@ class Connection:
     async def request(
         self, method: str, target: str, body: bytes = b"", *, timeout_s: float
     ) -> Answer:
-        """Send one request, once, and wait for its answer.
+        """Send a request once and wait for the response.
 
         Raises:
-            NeverSent: No connection within the time.
-            NoAnswer: It broke or took too long after that.
+            NeverSent: The connection could not be established in time.
+            NoAnswer: The connection broke or timed out after sending began.
         """
         sent = False
         try:
@@ -66,7 +66,7 @@ class Connection:
                 sent = True
                 writer.write(head.encode() + b"\r\n" + body)
                 await writer.drain()
-                answer = await _read_answer(reader)
+                answer = await _read_response(reader)
         except (OSError, TimeoutError, EOFError, ValueError) as error:
             self.close()
             raise (NoAnswer if sent else NeverSent)(repr(error)) from error
@@ -93,7 +93,7 @@ class Connection:
             self._streams = None
 
 
-async def _read_answer(reader: asyncio.StreamReader) -> Answer:
+async def _read_response(reader: asyncio.StreamReader) -> Answer:
     head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
     status_line, *lines = head[:-4].split("\r\n")
     headers = {}

@@ -1,7 +1,7 @@
-"""A node with a deliberate bug: ``python -m tests.chaos.planted <bug> agent …``.
+"""Runs a node with a deliberate bug: ``python -m tests.chaos.planted <bug> agent …``.
 
-Some bugs live below what the simulator runs (a sync that does nothing, a failed one that is ignored, an
-answer that says the wrong thing), and a net that has never caught anything proves nothing.
+The bugs prove that the chaos tests can detect failures. Some are in code that the simulator does not
+run, such as a skipped sync, an ignored sync error or a wrong HTTP response.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from kvnode.transport import connection, framing
 
 
 def _sync_nothing(_fd: int) -> None:
-    """RC-1: the data stay in the kernel's memory."""
+    """Skip the sync, so that data stays in the page cache (violates RC-1)."""
 
 
 def _confirm_alone(core: Core) -> None:
-    """RC-30: a read is answered without asking anybody."""
+    """Confirm reads without contacting a quorum (violates RC-30)."""
     while core.open_rounds:
         _, index, reads = core.open_rounds.popleft()
         core.confirmed_reads.append((index, reads))
 
 
 def _any_one(_voters: object, match_index: Mapping[NodeId, Index]) -> Index:
-    """RC-21: what a single node holds counts as committed."""
+    """Treat an entry as committed when a single node has it (violates RC-21)."""
     return max(match_index.values())
 
 
 def _sync_once_more(fd: int) -> None:
-    """RC-8: a failed sync is tried again, and then "succeeds" without the data."""
+    """Retry a failed sync, which then succeeds although the data is lost (violates RC-8)."""
     for last in (False, True):
         try:
             _real_sync(fd)
@@ -53,7 +53,7 @@ _real_sync = files._sync_data
 
 
 def _deny_unknown(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
-    """RC-58: a write whose outcome is unknown is said to have had none."""
+    """Report a write with an unknown outcome as having had no effect (violates RC-58)."""
     del write
     return _real_describe(error, write=False)
 
@@ -62,7 +62,7 @@ _real_describe = http_errors._describe
 
 
 def _refuse_poison(body: memoryview) -> tuple[Any, ...]:
-    """A follower refuses whatever has a certain entry in it, for a reason that its leader does not know."""
+    """Reject every Raft frame that contains "poison", for a reason unknown to the leader."""
     frame = _real_unpack(body)
     if frame[0] == framing.RAFT and b"poison" in bytes(body):
         raise RemoteProtocolError("poison")
@@ -70,7 +70,7 @@ def _refuse_poison(body: memoryview) -> tuple[Any, ...]:
 
 
 def _refuse_poison_and_snapshots(body: memoryview) -> tuple[Any, ...]:
-    """Nothing brings it on."""
+    """Reject snapshots as well as "poison" frames, so that the follower can never catch up."""
     frame = _refuse_poison(body)
     if frame[0] == framing.SNAPSHOT_BEGIN:
         raise RemoteProtocolError("a snapshot")

@@ -1,4 +1,4 @@
-"""Real node processes on loopback: start, kill, pause, wipe; and writers that remember what was promised."""
+"""Starts, kills, pauses and wipes real node processes on loopback, and records writes to them."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ _ENVIRONMENT = {
     **{name: os.environ[name] for name in os.environ if not name.startswith("KVNODE_")},
     "PYTHONFAULTHANDLER": "1",  # after a crash in C code the log shows where each thread was
 }
-"""Without what steers the tests: a node would take it for settings, and say so."""
+"""Omits the ``KVNODE_`` variables that configure tests, because a node would read them as settings."""
 
 
 @dataclass
 class Node:
-    """One node's process, which can be ended and started again."""
+    """A node process that can be stopped and restarted."""
 
     name: str
     directory: Path
@@ -45,13 +45,13 @@ class Node:
     host: str = "127.0.0.1"
     environment: dict[str, str] = field(default_factory=dict)
     wrapper: list[str] = field(default_factory=list)
-    """What stands before the interpreter: a program that runs it elsewhere, or watches it."""
+    """Command prefix before the interpreter, such as nsenter or strace."""
     module: tuple[str, ...] = ("kvnode",)
-    """What is run; see ``planted`` for another one."""
+    """The module to run, and its arguments. ``planted`` is an alternative to ``kvnode``."""
     process: subprocess.Popen[bytes] | Launched | None = None
     scheme: str = "http"
     machine_pid: int | None = None
-    """A process in whose network and mounts it runs."""
+    """ID of a process whose network and mount namespaces the node joins."""
 
     @property
     def url(self) -> str:
@@ -66,7 +66,7 @@ class Node:
         return self.directory / "log"
 
     def start(self) -> None:
-        """Start the process; it is not waited for."""
+        """Start the process without waiting for it to become ready."""
         assert not self.is_running
         self.directory.mkdir(parents=True, exist_ok=True)
         words = [
@@ -99,34 +99,37 @@ class Node:
         return self.process is not None and self.process.poll() is None
 
     def signal(self, number: int) -> None:
-        """Send a signal to this very process."""
+        """Send a signal to the node's process only, not to its process group."""
         assert self.process is not None
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL, and wait until it is gone."""
+        """Send SIGKILL and wait for the process to exit."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
 
     def stop(self, timeout_s: float = 30.0) -> int:
-        """SIGTERM, and wait for the exit code."""
+        """Send SIGTERM and return the exit code."""
         assert self.process is not None
         self.process.terminate()
         return self.process.wait(timeout_s)
 
     def wipe(self) -> None:
-        """Lose the volume."""
+        """Delete the data directory, as if the volume were lost."""
         assert not self.is_running
         shutil.rmtree(self.data)
 
     @property
     def log_end(self) -> int:
-        """Where the log's next line will begin, for ``events``."""
+        """The current size of the log file, for use as ``since`` in ``events``."""
         return self.log.stat().st_size if self.log.exists() else 0
 
     def events(self, *names: str, since: int = 0) -> list[dict[str, Any]]:
-        """Log lines of this node, over all its lives or since a ``log_end``: those of these names, or all."""
+        """Return the log events with the given names, or all events if no name is given.
+
+        The log spans restarts. ``since`` is an offset from ``log_end``.
+        """
         found = []
         for line in self.log.read_bytes()[since:].decode(errors="replace").splitlines():
             try:
@@ -139,20 +142,20 @@ class Node:
 
 
 class Cluster:
-    """Nodes, and a client session to ask them with."""
+    """A set of nodes and an HTTP session for sending requests to them."""
 
     def __init__(self, nodes: list[Node], session: aiohttp.ClientSession) -> None:
         self.nodes = nodes
         self.session = session
 
     def socket(self) -> socket.socket:
-        """A client's, not connected yet, where the nodes can be reached."""
+        """Create an unconnected client socket that can reach the nodes."""
         made = socket.socket()
         made.setblocking(False)
         return made
 
     async def status(self, node: Node) -> dict[str, Any] | None:
-        """Raft facts of one node from ``/v1/agent/self``; None when it does not answer."""
+        """Return a node's Raft statistics from ``/v1/agent/self``, or None if it does not respond."""
         try:
             async with self.session.get(f"{node.url}/v1/agent/self") as answer:
                 body = await answer.json()
@@ -161,16 +164,16 @@ class Cluster:
             return None
 
     def events(self, *names: str) -> list[dict[str, Any]]:
-        """Log lines of all nodes, as ``Node.events`` gives them, node by node."""
+        """Return ``Node.events`` of all nodes, concatenated in node order."""
         return [event for node in self.nodes for event in node.events(*names)]
 
     async def highest_term(self) -> int:
-        """The latest term that a running node knows of."""
+        """Return the highest term of any running node."""
         facts = [await self.status(node) for node in self.nodes if node.is_running]
         return max(int(found["term"]) for found in facts if found is not None)
 
     async def leader(self, timeout_s: float = START_TIMEOUT_S) -> Node:
-        """Wait until a running node says that it leads."""
+        """Wait until a running node reports that it is the leader, and return that node."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             for node in self.nodes:
@@ -208,13 +211,13 @@ class Cluster:
             if await condition():
                 return
             await asyncio.sleep(POLL_S)
-        raise AssertionError(f"not within {timeout_s} s: {what}\n{self.tails()}")
+        raise AssertionError(f"timed out after {timeout_s} s waiting until: {what}\n{self.tails()}")
 
     async def put(self, node: Node, key: str, value: str, timeout_s: float = 15.0) -> bool:
-        """Write. Returns whether it was acknowledged; anything else is an unknown outcome.
+        """Write a key and return whether the write was acknowledged. If not, its outcome is unknown.
 
-        A refused connection proves nothing: the client library asks a second time when a kept
-        connection broke under the first request.
+        Even a refused connection does not prove that the write failed, because aiohttp resends a
+        request when a keep-alive connection breaks.
         """
         try:
             return await self.put_once(node, key, value, timeout_s)
@@ -222,7 +225,7 @@ class Cluster:
             return False
 
     async def put_once(self, node: Node, key: str, value: str, timeout_s: float) -> bool:
-        """As ``put``, and raise what kept the answer from coming."""
+        """Write a key like ``put``, but raise connection errors and timeouts."""
         limit = aiohttp.ClientTimeout(total=timeout_s)
         async with self.session.put(f"{node.url}/v1/kv/{key}", data=value, timeout=limit) as answer:
             body = await answer.text()
@@ -231,8 +234,10 @@ class Cluster:
     async def write(
         self, node: Node, key: str, value: str, timeout_s: float = START_TIMEOUT_S
     ) -> None:
-        """Write until it is acknowledged. To leave a write's outcome unknown is a leader's right when it
-        loses office, and to write it once more changes nothing.
+        """Retry a write until it is acknowledged.
+
+        A leader that loses leadership may leave the outcome unknown, and repeating the write is
+        harmless.
         """
         await self.until(lambda: self.put(node, key, value), f"{key} is written", timeout_s)
 
@@ -244,7 +249,7 @@ class Cluster:
             return await answer.text()
 
     async def dump(self, node: Node, prefix: str = "") -> dict[str, bytes]:
-        """All keys under a prefix, linearizable."""
+        """Return all keys and values under a prefix, using a linearizable read."""
         import base64
 
         async with self.session.get(f"{node.url}/v1/kv/{prefix}?recurse") as answer:
@@ -268,7 +273,7 @@ class Cluster:
             return list(body["pods"] if isinstance(body, dict) else body)
 
     def tails(self) -> str:
-        """The end of every node's log, for a failure's text."""
+        """Return the last lines of every node's log, for use in a failure message."""
         parts = []
         for node in self.nodes:
             if node.log.exists():
@@ -285,7 +290,7 @@ async def cluster(
     flags: list[str] | None = None,
     environment: Mapping[str, str] | None = None,
 ) -> AsyncIterator[Cluster]:
-    """Start ``count`` nodes that know each other by address; end them afterwards, by process id."""
+    """Start ``count`` nodes that join each other by address, and kill them on exit."""
     ports = free_ports(2 * count)
     joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[count:]]
     nodes = [
@@ -305,7 +310,7 @@ async def cluster(
 
 @asynccontextmanager
 async def running(nodes: list[Node], tls: ssl.SSLContext | None = None) -> AsyncIterator[Cluster]:
-    """Start given nodes; end them afterwards, by process id. ``tls`` is for nodes at https addresses."""
+    """Start the given nodes and kill them on exit. Pass ``tls`` if they serve HTTPS."""
     timeout = aiohttp.ClientTimeout(total=15)
     connector = aiohttp.TCPConnector(ssl=tls if tls is not None else True)
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
@@ -321,7 +326,7 @@ async def running(nodes: list[Node], tls: ssl.SSLContext | None = None) -> Async
 
 
 class Writers:
-    """Concurrent clients that each write new keys one after the other, and note every outcome."""
+    """Concurrent clients that each write a sequence of new keys and record every outcome."""
 
     def __init__(self, made: Cluster, count: int, prefix: str) -> None:
         self._cluster = made
@@ -330,7 +335,7 @@ class Writers:
         self.acknowledged: dict[str, str] = {}
         self.unknown: dict[str, str] = {}
         self.broken: list[str] = []
-        """What became of each connection that broke, or could not be made; its write is unknown, too."""
+        """The error of each connection that broke or failed to open. Its write also counts as unknown."""
         self.times: list[float] = []
         """When each acknowledgement arrived, ``time.monotonic``."""
         self._stop = asyncio.Event()
@@ -371,7 +376,7 @@ class Writers:
                 await asyncio.sleep(0.01)
 
     async def first_after(self, moment: float, timeout_s: float) -> float:
-        """Seconds from ``moment`` to the first acknowledgement that came after it."""
+        """Wait for the first acknowledgement after ``moment`` and return the delay in seconds."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             later = [at for at in self.times[-4096:] if at > moment]
@@ -381,14 +386,15 @@ class Writers:
         raise AssertionError(f"no write in {timeout_s} s\n{self._cluster.tails()}")
 
     def longest_gap(self, since: float) -> float:
-        """Seconds for which nothing was acknowledged, at the longest, from ``since`` until now."""
+        """Return the longest interval without an acknowledgement since ``since``, in seconds."""
         times = [since, *(at for at in self.times if at >= since), time.monotonic()]
         return max(later - at for at, later in pairwise(times))
 
 
 async def in_one_of_three(play: Callable[[], Awaitable[list[str]]]) -> None:
-    """Play a round that says what was not as it should be, up to three times: a machine that stalls for so
-    long is no reason to fail.
+    """Run a scenario up to three times, until it returns no problems.
+
+    The retries keep a stall of the test host from failing a timing-sensitive test.
     """
     for _ in range(3):
         trouble = await play()
@@ -398,7 +404,7 @@ async def in_one_of_three(play: Callable[[], Awaitable[list[str]]]) -> None:
 
 
 def check_kept(writers: Writers, found: dict[str, bytes]) -> None:
-    """Every acknowledged write is there; nothing is there that nobody wrote."""
+    """Check that every acknowledged write is present and that no other value appeared unwritten."""
     missing = [key for key in writers.acknowledged if key not in found]
     assert not missing, f"{len(missing)} acknowledged writes are lost: {missing[:5]}"
     asked = writers.acknowledged | writers.unknown

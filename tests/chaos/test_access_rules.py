@@ -1,4 +1,4 @@
-"""Access rules come to a running cluster, node by node, while programs go on writing."""
+"""Enabling ACLs on a running cluster, node by node, while clients keep writing."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ operator = "read"
 """
 
 
-def show(made: Cluster, secret: str) -> None:
+def use_token(made: Cluster, secret: str) -> None:
     made.session.headers["X-Consul-Token"] = secret  # type: ignore[index]  # the pool's own
 
 
@@ -35,7 +35,7 @@ async def make(made: Cluster, node: Node, what: str, **members: object) -> dict[
 
 
 async def restart_all(made: Cluster, writers: Writers, policy: str) -> None:
-    """Give every node in turn its new settings."""
+    """Restart the nodes one at a time with ACLs enabled and the given default policy."""
     for node in made.nodes:
         node.flags = [flag for flag in node.flags if not flag.startswith("--acl")]
         node.flags += [
@@ -47,7 +47,7 @@ async def restart_all(made: Cluster, writers: Writers, policy: str) -> None:
         await writers.first_after(time.monotonic(), 10.0)
 
 
-async def test_rules_are_switched_on_without_a_refused_write(tmp_path: Path) -> None:
+async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
     async with cluster(tmp_path) as made:
         await made.leader()
         await made.ready()
@@ -57,18 +57,18 @@ async def test_rules_are_switched_on_without_a_refused_write(tmp_path: Path) -> 
             warned = made.events("access_would_be_refused")
             assert any("key:write on rules/" in event["lacks"] for event in warned)
             policy = await make(made, made.nodes[0], "policy", Name="writers", Rules=RULES)
-            for _ in range(2):  # the second time the token is another one
+            for _ in range(2):  # the second iteration rotates the token
                 token = await make(made, made.nodes[1], "token", Policies=[{"ID": policy["ID"]}])
-                show(made, str(token["SecretID"]))
+                use_token(made, str(token["SecretID"]))
                 await writers.first_after(time.monotonic(), 10.0)
             before = len(made.events("access_would_be_refused"))
             await restart_all(made, writers, "deny")
-            assert len(made.events("access_would_be_refused")) == before, "the log was quiet"
+            assert len(made.events("access_would_be_refused")) == before, "new ACL warnings"
         refused = [event for event in made.events("access_refused") if "rules/" in event["lacks"]]
-        assert not refused, "nobody who may was refused"
+        assert not refused, "an authorized write was denied"
         await digests_equal(made, nobody_else=True)
         check_kept(writers, await made.dump(await made.leader(), "rules/"))
-        show(made, "")
+        use_token(made, "")
         async with made.session.put(f"{made.nodes[2].url}/v1/kv/rules/x", data=b"1") as answer:
             assert answer.status == 403
     print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))

@@ -1,4 +1,4 @@
-"""The autopilot on real processes: its parameters survive everybody's end, and the dead are given up."""
+"""Autopilot on real processes: dead servers are removed, and its configuration survives a crash."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ async def names(made: Cluster, node: Node) -> list[str]:
     return sorted(member["Node"] for member in await made.members(node))
 
 
-async def test_the_dead_are_given_up_and_come_back_as_new_members(tmp_path: Path) -> None:
+async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path) -> None:
     flags = [f"--dead-server-grace-s={GRACE_S}"]
     async with cluster(tmp_path, 4, flags=flags) as made:
         await made.ready()
         lost, *rest = made.nodes[::-1]
         asked = rest[0]
 
-        async def is_well() -> bool:
-            # Whoever was not heard for 200 ms is not: a busy machine is well again later.
+        async def is_healthy() -> bool:
+            # A server is unhealthy after 200 ms without contact, so a busy host needs retries.
             return (await get(made, asked, "/v1/operator/autopilot/health"))[0] == 200
 
-        await made.until(is_well, "all are well")
+        await made.until(is_healthy, "all servers are healthy")
         await made.write(asked, "kept", "1")
         ids = {member["Node"]: member["ID"] for member in await made.members(asked)}
 
         lost.kill()
 
-        async def is_ill() -> bool:
+        async def is_unhealthy() -> bool:
             status, health = await get(made, asked, "/v1/operator/autopilot/health")
             return status == 429 and [s["Name"] for s in health["Servers"] if not s["Healthy"]] == [
                 lost.name
@@ -50,13 +50,13 @@ async def test_the_dead_are_given_up_and_come_back_as_new_members(tmp_path: Path
         async def is_gone() -> bool:
             return lost.name not in await names(made, asked)
 
-        await made.until(is_ill, "it is noticed")
-        await made.until(is_gone, "it is given up", 30)
-        await made.until(is_well, "those who are left are well")
+        await made.until(is_unhealthy, "the killed server is unhealthy")
+        await made.until(is_gone, "the killed server is removed", 30)
+        await made.until(is_healthy, "the remaining servers are healthy")
 
-        # Of three, nobody else is given up.
+        # Autopilot does not shrink the cluster below three servers.
         rest[-1].kill()
-        await made.until(lambda: _failed(made, asked, rest[-1].name), "it is noticed as well")
+        await made.until(lambda: _failed(made, asked, rest[-1].name), "a second server has failed")
         assert len(await names(made, asked)) == 3
         rest[-1].start()
 
@@ -67,7 +67,7 @@ async def test_the_dead_are_given_up_and_come_back_as_new_members(tmp_path: Path
             found = members.get(lost.name)
             return found is not None and found["Voter"] and found["ID"] != ids[lost.name]
 
-        await made.until(is_back, "it is back as a new member")
+        await made.until(is_back, "the removed server rejoins as a new member")
         await made.ready()
         assert await made.get(lost, "kept", "&stale") == "1"
 
@@ -78,7 +78,7 @@ async def _failed(made: Cluster, asked: Node, name: str) -> bool:
     return servers[name]["NodeStatus"] == "failed"
 
 
-async def test_parameters_and_events_survive_the_end_of_all_processes(tmp_path: Path) -> None:
+async def test_configuration_and_events_survive_killing_all_nodes(tmp_path: Path) -> None:
     async with cluster(tmp_path) as made:
         await made.ready()
         node = made.nodes[0]

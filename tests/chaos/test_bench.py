@@ -1,4 +1,4 @@
-"""The load command while the plug is pulled: its ``--verify`` is the promise in one line."""
+"""``kvnode bench --verify`` while the leader is killed."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.chaos.processes import cluster
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(120)]
 
 
-async def test_the_leader_may_be_killed_under_a_verified_load(tmp_path: Path) -> None:
-    """Every acknowledged write is there afterwards, and the gap is a matter of seconds."""
+async def test_bench_verifies_all_writes_after_the_leader_is_killed(tmp_path: Path) -> None:
+    """No acknowledged write is lost, and the outage lasts less than five seconds."""
     async with cluster(tmp_path) as made:
         leader = await made.leader()
         await made.ready()
@@ -27,7 +27,7 @@ async def test_the_leader_may_be_killed_under_a_verified_load(tmp_path: Path) ->
         )  # fmt: skip
         assert process.stderr is not None
         while b"/s" not in (line := await process.stderr.readline()):
-            assert line, "it ended early"
+            assert line, "bench exited early"
         leader.kill()
         stdout, stderr = await process.communicate()
         assert process.returncode == 0, stderr.decode()

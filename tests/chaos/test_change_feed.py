@@ -1,4 +1,4 @@
-"""Change feeds through kills, reconnects, compaction and snapshots: every change, once, in order."""
+"""Change feeds deliver each change once and in order despite kills, compaction and snapshots."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROUNDS = 5
 
 
 class Reader:
-    """Follows everything under a prefix; now and then it hangs up and goes on elsewhere by itself."""
+    """Reads the change feed of a prefix. With ``hangs_up``, it often reconnects to a random node."""
 
     def __init__(
         self,
@@ -37,13 +37,13 @@ class Reader:
         self._rng = rng
         self._hangs_up = hangs_up
         self.prefix = prefix
-        self.told: list[Change] = []
+        self.received: list[Change] = []
         self.position: str | int | None = since
         self.hung_up = 0
         self.reconnects = 0
 
     async def run(self) -> None:
-        """For ever."""
+        """Read changes until cancelled."""
         while True:
             urls = [node.url for node in self._made.nodes]
             self._rng.shuffle(urls)
@@ -56,16 +56,16 @@ class Reader:
                         self._rng.uniform(0.05, 0.7) if self._hangs_up else None
                     ):
                         async for change in feed:
-                            self.told.append(change)
+                            self.received.append(change)
                             self.position = change.event_id
                 self.hung_up += 1
                 self.reconnects += feed.reconnects
 
     def check_chain(self) -> dict[str, bytes]:
-        """No gap, nothing twice, in order: each old value is what the one before left."""
+        """Check for gaps, duplicates and reordering: each old value must equal the previous new one."""
         state: dict[str, tuple[bytes, int]] = {}
         last = (0, "")
-        for change in self.told:
+        for change in self.received:
             at = (change.index, change.key)
             assert at > last, (self.prefix, last, change)
             last = at
@@ -80,13 +80,13 @@ class Reader:
 
 
 class Writers:
-    """Sets, deletes, deleted trees and transactions, of few keys, so that each changes often."""
+    """Runs sets, deletes, recursive deletes and transactions on a few keys, so each changes often."""
 
     def __init__(self, made: Cluster, seed: int) -> None:
         self._made = made
         self._seed = seed
         self.acknowledged: list[tuple[int, str, str]] = []
-        """Index, key and value of each set that was answered."""
+        """Index, key and value of each acknowledged set."""
         self.stopped = False
 
     async def run(self, number: int) -> None:
@@ -122,7 +122,7 @@ class Writers:
 
 
 async def storm(made: Cluster, rng: random.Random) -> None:
-    """Kill the leader; kill a follower for so long that it needs a snapshot; let them come back."""
+    """Alternately kill and restart the leader and a follower, which then needs a snapshot."""
     for number in range(ROUNDS):
         leader = await made.leader()
         await made.ready()
@@ -138,24 +138,26 @@ async def storm(made: Cluster, rng: random.Random) -> None:
 
 
 async def caught_up(readers: Sequence[Reader], made: Cluster) -> None:
-    """Wait until every reader has told a last change, which is written now."""
+    """Write a final change and wait until every reader has received it."""
     leader = await made.leader()
     for key in ("a/0", "b/0"):
-        await made.until(lambda key=key: made.put(leader, key, "the end"), "a last write")
+        await made.until(
+            lambda key=key: made.put(leader, key, "the end"), "the final write succeeds"
+        )
 
     async def done() -> bool:
         return all(
-            reader.told and reader.told[-1].new is not None
-            and reader.told[-1].new.value == b"the end" and reader.told[-1].key in ("a/0", "b/0")
-            and (reader.prefix == "a/" or reader.told[-1].key == "b/0")
+            reader.received and reader.received[-1].new is not None
+            and reader.received[-1].new.value == b"the end" and reader.received[-1].key in ("a/0", "b/0")
+            and (reader.prefix == "a/" or reader.received[-1].key == "b/0")
             for reader in readers
         )  # fmt: skip
 
-    await made.until(done, "every reader is at the end", 30.0)
+    await made.until(done, "every reader has the final change", 30.0)
 
 
 async def test_readers_see_every_change_once_and_in_order(tmp_path: Path) -> None:
-    """RC-65, and what the change feed promises."""
+    """Covers RC-65 and the delivery guarantees of the change feed."""
     rng = random.Random(61)
     flags = ["--log-entries-max", "100"]
     async with cluster(tmp_path, flags=flags) as made, asyncio.TaskGroup() as group:
@@ -178,27 +180,27 @@ async def test_readers_see_every_change_once_and_in_order(tmp_path: Path) -> Non
         for reader in readers:
             state = reader.check_chain()
             assert state == {k: v for k, v in kept.items() if k.startswith(reader.prefix)}
-        everything = [(change.event_id, change.key) for change in readers[0].told]
+        everything = [(change.event_id, change.key) for change in readers[0].received]
         for reader in readers[1:]:
             part = [(index, key) for index, key in everything if key.startswith(reader.prefix)]
-            assert [change.key for change in reader.told] == [key for _, key in part]
-        sets = {(change.index, change.key): change.new for change in readers[0].told}
+            assert [change.key for change in reader.received] == [key for _, key in part]
+        sets = {(change.index, change.key): change.new for change in readers[0].received}
         for index, key, value in writers.acknowledged:
             new = sets[index, key]
             assert new is not None
-            assert new.value == value.encode(), "an acknowledged write is told, as it was written"
+            assert new.value == value.encode(), "the feed has a different value"
         assert any(node.events("snapshot_loaded") for node in made.nodes)
         assert any(node.events("log_compacted") for node in made.nodes)
-    changes = sum(len(reader.told) for reader in readers)
+    changes = sum(len(reader.received) for reader in readers)
     hung_up = sum(reader.hung_up + reader.reconnects for reader in readers)
     assert changes > 2000
     print(json.dumps({"changes": changes, "reconnects": hung_up, "kills": ROUNDS}))
 
 
-async def test_a_reader_that_is_away_for_too_long_is_told_so_and_can_begin_anew(
+async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
     tmp_path: Path,
 ) -> None:
-    """The window has moved on; what it missed is not passed over in silence."""
+    """Changes that have left the history window cause an error instead of being skipped."""
     flags = ["--history-entries-max", "200", "--log-entries-max", "100"]
     async with cluster(tmp_path, flags=flags) as made, asyncio.TaskGroup() as group:
         leader = await made.leader()
@@ -226,7 +228,9 @@ async def test_a_reader_that_is_away_for_too_long_is_told_so_and_can_begin_anew(
                     if feed.ready and not writers.stopped:
                         writers.stopped = True
                         await asyncio.gather(*writing)
-                        await made.until(lambda: made.put(leader, "a/0", "the end"), "a last write")
+                        await made.until(
+                            lambda: made.put(leader, "a/0", "the end"), "the final write"
+                        )
                     if state.get("a/0") == b"the end":
                         break
         assert state == await made.dump(leader)

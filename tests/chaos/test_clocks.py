@@ -1,4 +1,4 @@
-"""The clock of the day may say what it likes: nothing here is decided by it."""
+"""Jumps of the wall clock do not affect the cluster."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ pytestmark = [
 ]
 YEAR_S = 365.25 * 86400
 SEEN_AFTER_S = 2.5
-"""libfaketime looks at what it shall say every second or two."""
+"""libfaketime rereads its offset every second or two."""
 
 
 async def test_clocks_that_jump_by_years_cause_no_election_and_no_pause(tmp_path: Path) -> None:
-    """Time-outs, leases and deadlines run on the monotonic clock (RC-61)."""
+    """Timeouts, leases and deadlines use the monotonic clock (RC-61)."""
     async with lab_cluster(tmp_path, fake_clock=True) as made:
         await healthy(made)
         async with Writers(made, 3, "w") as writers:
@@ -39,7 +39,7 @@ async def test_clocks_that_jump_by_years_cause_no_election_and_no_pause(tmp_path
         check_kept(writers, await made.dump(leader, "w/"))
         await digests_equal(made)
         check_logs(made)
-        # The instrument: the process did see another year.
+        # Check the test setup: the process must really see a different year.
         leader.set_clock(5 * YEAR_S)
         await asyncio.sleep(SEEN_AFTER_S)
         await asyncio.to_thread(leader.stop)
@@ -48,7 +48,7 @@ async def test_clocks_that_jump_by_years_cause_no_election_and_no_pause(tmp_path
 
 
 async def jump(made: LabCluster, writers: Writers, old: float, new: float) -> list[str]:
-    """Let the clocks jump, and say what came of it. The leader's goes one way, the others' the other."""
+    """Move the leader's clock one way and the followers' the other. Return any problems."""
     leader = await made.lab_leader()
     before = await made.status(leader)
     assert before is not None
@@ -62,11 +62,11 @@ async def jump(made: LabCluster, writers: Writers, old: float, new: float) -> li
     trouble = []
     if (after["state"], after["term"]) != (before["state"], before["term"]):
         trouble.append(
-            f"{before['state']} of term {before['term']} is {after['state']} of {after['term']}"
+            f"{before['state']} in term {before['term']} became {after['state']} in {after['term']}"
         )
     if gap >= 1.0:
         trouble.append(f"nothing was written for {gap:.1f} s")
-    if trouble:  # back to where it can be repeated from, by whoever leads now
+    if trouble:  # reset the clocks for a retry with the current leader
         leader = await made.lab_leader()
         for node in made.lab_nodes:
             node.set_clock(old if node is leader else -old / 2)

@@ -1,4 +1,4 @@
-"""A program under ``kvnode exec --watch`` and a folder under ``kvnode sync`` while nodes are killed."""
+"""``kvnode exec --watch`` and ``kvnode sync`` while nodes are killed."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ FINAL = "the end"
 PROGRAM = "echo $FIRST = $SECOND; trap 'exit 0' TERM; while :; do sleep 0.1; done"
 
 
-async def test_configuration_arrives_whole_while_nodes_are_killed(tmp_path: Path) -> None:
-    """Two keys are always written together: nobody ever sees one of them without the other."""
+async def test_configuration_updates_are_atomic_while_nodes_are_killed(tmp_path: Path) -> None:
+    """Two keys are always written together, so no reader may see them with different values."""
     folder, out = tmp_path / "folder", tmp_path / "out"
     async with cluster(tmp_path / "nodes") as made:
         await made.leader()
@@ -45,16 +45,16 @@ async def test_configuration_arrives_whole_while_nodes_are_killed(tmp_path: Path
 
                 async with asyncio.TaskGroup() as group:
                     group.create_task(read_folder(folder, stop, seen))
-                    group.create_task(write_on(kv, stop))
+                    group.create_task(keep_writing(kv, stop))
                     await kill_leaders(made)
-                    await made.until(has_followed, "the folder has shown one state after the other")
+                    await made.until(has_followed, "the folder has been updated several times")
                     stop.set()
                 await write(kv, FINAL)
 
                 async def arrived() -> bool:
                     return has_arrived(folder, out)
 
-                await made.until(arrived, "the last state is at both")
+                await made.until(arrived, "both commands have the final state")
     started = [line for line in out.read_text().splitlines() if " = " in line]
     assert len(started) > 1
     assert [line for line in started if len(set(line.split(" = "))) != 1] == []
@@ -64,7 +64,7 @@ async def write(kv: KvnodeClient, value: str) -> None:
     await kv.transaction().put("app/first", value).put("app/second", value).commit()
 
 
-async def write_on(kv: KvnodeClient, stop: asyncio.Event) -> None:
+async def keep_writing(kv: KvnodeClient, stop: asyncio.Event) -> None:
     number = 0
     while not stop.is_set():
         number += 1
@@ -83,10 +83,10 @@ async def kill_leaders(made: Cluster) -> None:
 
 
 async def read_folder(folder: Path, stop: asyncio.Event, seen: set[str]) -> None:
-    """Look at the folder all the time; it must always hold one state, which is added to ``seen``."""
+    """Poll the folder, check that its files are consistent, and add each value to ``seen``."""
     while not stop.is_set():
         await asyncio.sleep(0.002)
-        with suppress(FileNotFoundError):  # not there yet, or exchanged while we were reading
+        with suppress(FileNotFoundError):  # not created yet, or swapped during the read
             state = (folder / "..data").resolve(strict=True)
             first, second = (state / "first").read_text(), (state / "second").read_text()
             assert first == second
@@ -101,7 +101,7 @@ def has_arrived(folder: Path, out: Path) -> bool:
 
 @contextmanager
 def command(addresses: list[str], out: Path, *words: str) -> Iterator[None]:
-    """Run ``kvnode`` beside the cluster; it must still run at the end."""
+    """Run a ``kvnode`` command in the background, and check on exit that it is still running."""
     environment = os.environ | {"KVNODE_HTTP_ADDR": ",".join(addresses)}
     with out.open("wb") as file:
         process = subprocess.Popen(

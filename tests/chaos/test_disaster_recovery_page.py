@@ -1,6 +1,7 @@
-"""docs/operations/disaster-recovery.md, followed as typed on three servers and an agent with TLS and ACLs.
+"""Runs the commands of docs/operations/disaster-recovery.md on three servers and an agent.
 
-Each machine is a directory. ``systemctl`` starts and stops that machine's node, and ``sudo`` is left out.
+TLS and ACLs are enabled. Each machine is a directory, ``systemctl`` starts and stops that machine's
+node, and ``sudo`` is omitted.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ def machines(directory: Path) -> list[Node]:
 
 
 class Operator:
-    """Types commands, and sends requests as a client."""
+    """Runs the page's commands and sends client requests."""
 
     def __init__(self, made: Cluster, directory: Path) -> None:
         self.made = made
@@ -89,7 +90,7 @@ class Operator:
     def type(self, node: Node, command: str, typed: str) -> Ended:
         command = re.sub(r"^sudo (-u kvnode /opt/kvnode/bin/)?", "", command)
         command = command.replace("/var/lib/kvnode", "data")
-        assert re.fullmatch(r"(kvnode|cp|mv) [\w .-]+", command), "it must stay in the directory"
+        assert re.fullmatch(r"(kvnode|cp|mv) [\w .-]+", command), "unsafe command"
         environment = {
             "KVNODE_HTTP_ADDR": node.url,
             "KVNODE_CACERT": str(self.directory / "ca.crt"),
@@ -153,7 +154,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         async with made.session.put(f"{a1.url}/v1/agent/service/register", json={"Name": "web"}):
             await operator.fencing_token("n1", "lock")
 
-        # The majority goes on without n1, and is then lost. Later, n3 turns up again with its data.
+        # The majority continues without n1 and is then lost. Later, n3 returns with its old data.
         n1.kill()
         for number in range(20):
             await made.write(n2, "app/lost", str(number))
@@ -182,7 +183,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         n3.wipe()
         n3.start()
 
-        # All servers are lost, some writes after the backup.
+        # All servers are lost after some writes that the backup does not contain.
         save, *restore = steps("Restore a backup")
         await operator.follow([save])
         for number in range(20):
@@ -196,7 +197,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
             return bool(a1.events("other_cluster_found"))
 
         await operator.follow(restore[:3])
-        await made.until(agent_explains, "the agent says why it does not join")
+        await made.until(agent_explains, "the agent logs why it does not join")
         await operator.follow(restore[3:])
         await operator.check_data(token["SecretID"])
         assert await operator.fencing_token("a1", "other-lock") > lost_token

@@ -1,4 +1,4 @@
-"""Syncs that fail, and processes that end in the middle of one (RC-1, RC-8, RC-9)."""
+"""Failed syncs, and processes that are killed during a sync (RC-1, RC-8, RC-9)."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ KILL_AT = "inject=fdatasync,fsync:signal=KILL:when={}"
 ROUNDS = 2
 
 
-async def ended(node: LabNode, timeout_s: float = 20.0) -> int:
-    """Wait until a process ends by itself; its exit code."""
+async def wait_for_exit(node: LabNode, timeout_s: float = 20.0) -> int:
+    """Wait until the node exits and return its exit code."""
     assert node.process is not None
     deadline = time.monotonic() + timeout_s
     while (code := node.process.poll()) is None:
-        assert time.monotonic() < deadline, f"{node.name} goes on"
+        assert time.monotonic() < deadline, f"{node.name} is still running"
         await asyncio.sleep(0.02)
     return code
 
@@ -43,8 +43,8 @@ async def check_everything(made: LabCluster, writers: Writers, prefix: str) -> N
     check_logs(made)
 
 
-async def test_a_failed_sync_ends_the_process_and_is_never_tried_again(tmp_path: Path) -> None:
-    """RC-8: exit code 1, one clear line, no second sync of the file; nothing acknowledged is lost."""
+async def test_failed_sync_stops_the_node_and_is_never_retried(tmp_path: Path) -> None:
+    """The node logs the cause and exits with 1, and no acknowledged write is lost (RC-8)."""
     async with lab_cluster(tmp_path) as made:
         for role in ("follower", "leader"):
             await healthy(made)
@@ -54,34 +54,34 @@ async def test_a_failed_sync_ends_the_process_and_is_never_tried_again(tmp_path:
                 await writers.first_after(0.0, 10.0)
                 inject = "inject=fdatasync:error=EIO:when=3"
                 with victim.traced("-e", "trace=fdatasync,fsync", "-e", inject):
-                    assert await ended(victim) == 1, made.tails()
-                # The others go on without it.
+                    assert await wait_for_exit(victim) == 1, made.tails()
+                # The other nodes keep accepting writes.
                 await writers.first_after(time.monotonic(), 10.0)
             last = victim.events("node_must_stop")[-1]
             assert last["reason"] == "DiskFailed"
             assert re.search(r"cannot sync \S+: Input/output error", last["error"]), last
             assert "check the volume" in last["advice"]
-            assert victim.events()[-1]["event"] == "node_must_stop", "it said more after the end"
+            assert victim.events()[-1]["event"] == "node_must_stop", "logged after stopping"
             trace = (victim.directory / "strace").read_text()
-            # Each thread counts its own syncs, so the first error is the one that counts.
+            # strace counts syncs per thread, so only the first error matters.
             path, after = re.split(r"\(\d+<([^>]*)>\)\s*= -1 EIO", trace, maxsplit=1)[1:]
-            assert f"<{path}>) = 0" not in re.sub(r"\s+=", " =", after), "it was tried again"
+            assert f"<{path}>) = 0" not in re.sub(r"\s+=", " =", after), "the sync was retried"
             victim.start()
             await check_everything(made, writers, f"{role}/")
 
 
 @pytest.mark.parametrize("number", [1, 6, 13, 20])
-async def test_a_node_killed_at_a_sync_of_its_first_start_comes_up_at_the_second(
+async def test_node_killed_at_a_sync_during_first_start_recovers(
     tmp_path: Path, number: int
 ) -> None:
-    """RC-9, RC-50: identity, journal, founding and first entries, each cut short at some sync."""
+    """Interrupts writing the identity, journal, bootstrap state or first entries (RC-9, RC-50)."""
     async with lab_cluster(tmp_path, start=False) as made:
-        victim, *others = made.lab_nodes  # the first by name, who founds the cluster
+        victim, *others = made.lab_nodes  # the first node by name bootstraps the cluster
         victim.start("-e", "trace=fdatasync,fsync", "-e", KILL_AT.format(number))
         for node in others:
             node.start()
         async with Writers(made, 2, "w") as writers:
-            assert await ended(victim, 40.0) == -9, made.tails()
+            assert await wait_for_exit(victim, 40.0) == -9, made.tails()
         victim.start()
         await healthy(made)
         async with Writers(made, 2, "v") as more:
@@ -92,8 +92,8 @@ async def test_a_node_killed_at_a_sync_of_its_first_start_comes_up_at_the_second
         check_logs(made)
 
 
-async def test_killing_everybody_at_some_sync_loses_nothing(tmp_path: Path) -> None:
-    """RC-1: each node ends at a sync of its own, in the middle of writes."""
+async def test_killing_all_nodes_at_random_syncs_loses_nothing(tmp_path: Path) -> None:
+    """Each node is killed at a different sync while writes are in flight (RC-1)."""
     rng = random.Random(5)
     async with lab_cluster(tmp_path, flags=["--log-entries-max=100"]) as made:
         for turn in range(ROUNDS):
@@ -104,7 +104,7 @@ async def test_killing_everybody_at_some_sync_loses_nothing(tmp_path: Path) -> N
             for node, number in zip(made.lab_nodes, numbers, strict=True):
                 node.start("-e", "trace=fdatasync,fsync", "-e", KILL_AT.format(number))
             async with Writers(made, 4, f"turn{turn}") as writers:
-                # Once a majority is gone, the last one may not sync any more.
+                # After the quorum is lost, the last node may never sync again.
                 deadline = time.monotonic() + 25
                 while sum(node.is_running for node in made.lab_nodes) > 1:
                     assert time.monotonic() < deadline, (numbers, made.tails())

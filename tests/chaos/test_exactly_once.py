@@ -1,7 +1,7 @@
-"""SIGKILL of leaders under counters that are sent again, and under keys that expire.
+"""Retried increments and key TTLs while leaders are killed with SIGKILL.
 
-A counter shows at once whether a write was done twice or not at all: every number from 1 on must have been
-told exactly once. A key that expires shows whether a new leader counts time that is not its own.
+A counter reveals duplicated and lost writes, because each number from 1 up must be returned exactly
+once. A key with a TTL reveals a new leader that counts time from before its election.
 """
 
 from __future__ import annotations
@@ -38,26 +38,26 @@ async def kill_leaders(made: Cluster, count: int, rng: random.Random) -> None:
 
 
 class Counting(KvnodeClient):
-    """Notes how often a write was sent in doubt, so that a run without doubts does not pass for a proof."""
+    """Counts retries of writes with an unknown outcome. A run without any proves nothing."""
 
-    doubts = 0
+    uncertain_retries = 0
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         knows_keys = self.requester._supports_idempotency
 
         async def noted(deadline: float) -> bool:
-            Counting.doubts += 1
+            Counting.uncertain_retries += 1
             return await knows_keys(deadline)
 
         self.requester._supports_idempotency = noted
 
 
-async def test_a_counter_counts_exactly_through_kills_of_the_leader(tmp_path: Path) -> None:
-    """RC-58: sent again whatever became of it, and done once."""
+async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path) -> None:
+    """A write with an unknown outcome is retried and applied exactly once (RC-58)."""
     rng = random.Random(30)
-    Counting.doubts = 0
-    told: list[int] = []
+    Counting.uncertain_retries = 0
+    returned: list[int] = []
     async with cluster(tmp_path) as made:
         await made.ready()
         await made.leader()
@@ -70,7 +70,7 @@ async def test_a_counter_counts_exactly_through_kills_of_the_leader(tmp_path: Pa
                 while not over.is_set():
                     found = await client.add("n")
                     assert found is not None
-                    told.append(found)
+                    returned.append(found)
 
         writers = [asyncio.create_task(count(number)) for number in range(WRITERS)]
         await kill_leaders(made, KILLS, rng)
@@ -85,14 +85,18 @@ async def test_a_counter_counts_exactly_through_kills_of_the_leader(tmp_path: Pa
         leader = await made.leader()
         async with KvnodeClient(leader.url) as client:
             again = await client.add("n", 0)
-    print(json.dumps({"kills": KILLS, "added": len(told), "sent_in_doubt": Counting.doubts}))
-    assert sorted(told) == list(range(1, total + 1))
-    assert again == total == len(told)
-    assert Counting.doubts, "no kill left anybody in doubt: this run proves nothing"
+    print(
+        json.dumps(
+            {"kills": KILLS, "added": len(returned), "sent_in_doubt": Counting.uncertain_retries}
+        )
+    )
+    assert sorted(returned) == list(range(1, total + 1))
+    assert again == total == len(returned)
+    assert Counting.uncertain_retries, "no write was retried, so the run proves nothing"
 
 
-async def test_no_key_expires_early_through_kills_of_the_leader(tmp_path: Path) -> None:
-    """Each leader counts the whole time, so it is lengthened and never shortened; and then it ends."""
+async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path) -> None:
+    """Each new leader restarts the TTL, so keys may expire late but never early."""
     rng = random.Random(31)
     written: dict[str, float] = {}
     early: list[tuple[str, float]] = []
@@ -109,14 +113,14 @@ async def test_no_key_expires_early_through_kills_of_the_leader(tmp_path: Path) 
                 while not over.is_set():
                     key = f"ttl/{number % 1000}"
                     began = time.monotonic()
-                    # Out of the book while nobody knows which of the two it is.
+                    # Do not track the key while it could hold either the old or the new value.
                     written.pop(key, None)
                     await client.put(key, f"{number}", ttl_s=TTL_S)
                     written[key] = began
                     number += 1
                     await asyncio.sleep(0.01)
 
-            async def look() -> None:
+            async def poll_keys() -> None:
                 nonlocal gone
                 while not over.is_set():
                     known = dict(written)
@@ -134,20 +138,20 @@ async def test_no_key_expires_early_through_kills_of_the_leader(tmp_path: Path) 
                             early.append((key, now - began))
                     await asyncio.sleep(0.05)
 
-            jobs = [asyncio.create_task(job()) for job in (write, look)]
+            jobs = [asyncio.create_task(job()) for job in (write, poll_keys)]
             await kill_leaders(made, KILLS, rng)
             left = dict(written)
 
             async def all_seen() -> bool:
-                # Those that the last leader found, too: it is the last one that may have cut their time.
+                # Include the keys that the last leader inherited, since it could shorten their TTL.
                 return gone > 50 and all(written.get(key) != at for key, at in left.items())
 
-            await made.until(all_seen, "what there was is seen gone", 2 * TTL_S + 10)
+            await made.until(all_seen, "the tracked keys have expired", 2 * TTL_S + 10)
             over.set()
             await asyncio.gather(*jobs)
             deadline = time.monotonic() + 2 * TTL_S + 10
             while await client.keys("ttl/"):
-                assert time.monotonic() < deadline, "keys that should be gone are there"
+                assert time.monotonic() < deadline, "some keys did not expire"
                 await asyncio.sleep(0.2)
         await digests_equal(made)
     print(json.dumps({"kills": KILLS, "seen_gone": gone, "early": len(early)}))

@@ -1,4 +1,4 @@
-"""A node that missed tens of thousands of short writes catches up, whether it was away or is new."""
+"""A paused or new node catches up after missing about ten thousand small writes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CLIENTS = 64
 
 
 async def write_short_keys(made: Cluster, node: Node, prefix: str, count: int) -> None:
-    """``count`` writes of one byte each, every one an entry of its own."""
+    """Write ``count`` one-byte values, each as a separate log entry."""
     numbers = iter(range(count))
 
     async def client() -> None:
@@ -32,7 +32,7 @@ async def write_short_keys(made: Cluster, node: Node, prefix: str, count: int) -
 
 
 def three_nodes(directory: Path) -> list[Node]:
-    """Not started yet."""
+    """Create three nodes without starting them."""
     ports = free_ports(6)
     joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[3:]]
     flags = ["--bootstrap-expect=3", *joins]
@@ -45,10 +45,10 @@ def three_nodes(directory: Path) -> list[Node]:
 @pytest.mark.parametrize(
     "released", [(), (0, 2), (1,)], ids=["today's", "old leader", "old follower"]
 )
-async def test_a_node_that_stood_still_for_12000_short_writes_catches_up(
+async def test_node_paused_for_12000_small_writes_catches_up(
     tmp_path: Path, released: tuple[int, ...]
 ) -> None:
-    """Also where one of the two is of release 0.1.0, which bounds what it takes, and hardly what it sends."""
+    """Also with release 0.1.0, which limits the messages it accepts but barely those it sends."""
     nodes = three_nodes(tmp_path)
     for number in released:
         nodes[number].environment = environment()
@@ -56,7 +56,7 @@ async def test_a_node_that_stood_still_for_12000_short_writes_catches_up(
         await made.ready()
         stopped = nodes[1]
         while (leader := await made.leader()) is stopped:
-            await hand_over(made, stopped, nodes[0])
+            await transfer_leadership(made, stopped, nodes[0])
         stopped.signal(signal.SIGSTOP)
         try:
             await write_short_keys(made, leader, "k", 12_000)
@@ -67,19 +67,19 @@ async def test_a_node_that_stood_still_for_12000_short_writes_catches_up(
             answer = await made.session.get(f"{stopped.url}/v1/kv/k11999?raw")
             return answer.status == 200 and await answer.text() == "v"
 
-        await made.until(reads_the_last, "the node that stood still answers reads", 30)
+        await made.until(reads_the_last, "the resumed node serves reads", 30)
         await made.ready(30)
         await digests_equal(made)
 
 
-async def hand_over(made: Cluster, leader: Node, successor: Node) -> None:
+async def transfer_leadership(made: Cluster, leader: Node, successor: Node) -> None:
     ids = {member["Node"]: member["ID"] for member in await made.members(leader)}
     path = f"/v1/operator/raft/transfer-leader?id={ids[successor.name]}"
     async with made.session.post(leader.url + path) as answer:
         await answer.read()
 
 
-async def test_a_new_node_becomes_a_voter_after_9000_short_writes(tmp_path: Path) -> None:
+async def test_new_node_becomes_a_voter_after_9500_small_writes(tmp_path: Path) -> None:
     async with cluster(tmp_path) as made:
         await made.ready()
         await write_short_keys(made, await made.leader(), "k", 9_500)
@@ -100,21 +100,23 @@ async def test_a_new_node_becomes_a_voter_after_9000_short_writes(tmp_path: Path
 
 
 @asynccontextmanager
-async def one_refuses(directory: Path, bug: str) -> AsyncIterator[tuple[Cluster, Node, Node]]:
-    """Three nodes, the leader of them, and a follower that does not take what was written last."""
+async def cluster_with_stuck_follower(
+    directory: Path, bug: str
+) -> AsyncIterator[tuple[Cluster, Node, Node]]:
+    """Yield a cluster, its leader, and a follower that rejects the last entry written."""
     nodes = three_nodes(directory)
     picky = nodes[1]
     picky.module = ("tests.chaos.planted", bug)
     async with running(nodes) as made:
         await made.ready()
         while (leader := await made.leader()) is picky:
-            await hand_over(made, picky, nodes[0])
+            await transfer_leadership(made, picky, nodes[0])
         await made.write(leader, "poison", "v")
         yield made, leader, picky
 
 
-async def test_what_a_follower_never_takes_is_passed_by_a_snapshot(tmp_path: Path) -> None:
-    async with one_refuses(tmp_path, "refuse_poison") as (made, leader, picky):
+async def test_snapshot_skips_an_entry_that_a_follower_always_rejects(tmp_path: Path) -> None:
+    async with cluster_with_stuck_follower(tmp_path, "refuse_poison") as (made, leader, picky):
 
         async def has_it() -> bool:
             return await made.get(picky, "poison", "&stale") == "v"
@@ -125,10 +127,14 @@ async def test_what_a_follower_never_takes_is_passed_by_a_snapshot(tmp_path: Pat
         await digests_equal(made)
 
 
-async def test_a_follower_that_gets_no_nearer_is_not_ready_and_named(tmp_path: Path) -> None:
-    async with one_refuses(tmp_path, "refuse_poison_and_snapshots") as (made, leader, picky):
+async def test_stuck_follower_is_not_ready_and_is_reported(tmp_path: Path) -> None:
+    async with cluster_with_stuck_follower(tmp_path, "refuse_poison_and_snapshots") as (
+        made,
+        leader,
+        picky,
+    ):
 
-        async def says_so() -> bool:
+        async def reports_not_ready() -> bool:
             async with made.session.get(f"{picky.url}/health/ready") as answer:
                 body = await answer.text()
                 return answer.status == 503 and "behind the leader, and not catching up for" in body
@@ -136,8 +142,8 @@ async def test_a_follower_that_gets_no_nearer_is_not_ready_and_named(tmp_path: P
         async def is_named() -> bool:
             return [event["member"] for event in leader.events("member_stuck")] == [picky.name]
 
-        await made.until(says_so, "the follower is not ready")
-        await made.until(is_named, "the leader's log names it")
+        await made.until(reports_not_ready, "the follower is not ready")
+        await made.until(is_named, "the leader logs the stuck follower")
         async with made.session.get(f"{leader.url}/metrics") as answer:
             lines = [line.split() for line in (await answer.text()).splitlines()]
         name = "kvnode_raft_follower_stuck_seconds"

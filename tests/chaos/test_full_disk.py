@@ -1,4 +1,4 @@
-"""Volumes without space: writes are refused with a reason, the rest goes on, it ends by itself (RC-70)."""
+"""On a full volume, writes are rejected, other requests work, and recovery is automatic (RC-70)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ REASON = "the volume is nearly full"
 
 
 async def write(made: LabCluster, node: LabNode, key: str, size: int = 100) -> tuple[int, str]:
-    """Status and text of a write by the plain route."""
+    """Write through ``/kv`` and return the response's status and body."""
     async with made.session.put(f"{node.url}/kv/{key}", data=b"x" * size) as answer:
         return answer.status, await answer.text()
 
@@ -46,8 +46,8 @@ def pids(made: LabCluster) -> list[int]:
     return [node.process.pid for node in made.lab_nodes if node.process is not None]
 
 
-async def test_nearly_full_volumes_refuse_writes_and_serve_all_else(tmp_path: Path) -> None:
-    """A clear reason, 503, certainly not stored; reads and deletes go on; recovery unaided."""
+async def test_nearly_full_volumes_reject_writes_and_serve_other_requests(tmp_path: Path) -> None:
+    """Writes get a 503 with a reason and are not stored. Reads and deletes keep working."""
     async with lab_cluster(tmp_path, volume_mib=MIB) as made:
         await healthy(made)
         await in_one_of_three(partial(fill_and_relieve, made))
@@ -56,7 +56,7 @@ async def test_nearly_full_volumes_refuse_writes_and_serve_all_else(tmp_path: Pa
 
 
 async def fill_and_relieve(made: LabCluster) -> list[str]:
-    """Fill all volumes nearly, give the space back, and say what went on less well than it should."""
+    """Nearly fill all volumes, free the space again, and return any problems."""
     trouble = []
     before, term = pids(made), await made.highest_term()
     leader = await made.lab_leader()
@@ -65,12 +65,12 @@ async def fill_and_relieve(made: LabCluster) -> list[str]:
         await until_written(made, leader, f"k{number}", WRITES_AGAIN_S)
     for node in made.lab_nodes:
         assert node.volume is not None
-        await asyncio.to_thread(node.volume.fill, MIB << 16)  # a sixteenth
+        await asyncio.to_thread(node.volume.fill, MIB << 16)  # leave a sixteenth free
 
     async def noticed() -> bool:
         return all(n.events("volume_nearly_full", since=starts[n.name]) for n in made.lab_nodes)
 
-    await made.until(noticed, "all see that their volumes are nearly full")
+    await made.until(noticed, "all nodes report a nearly full volume")
     for number, node in enumerate(made.lab_nodes):
         status, text = await write(made, node, "refused")
         assert (status, REASON in text) == (503, True), (status, text)
@@ -79,7 +79,7 @@ async def fill_and_relieve(made: LabCluster) -> list[str]:
         assert await made.get(node, "refused") is None
         async with made.session.delete(f"{node.url}/kv/k{number}") as answer:
             if answer.status != 200:
-                trouble.append(f"{node.name} does not delete: {await answer.text()}")
+                trouble.append(f"{node.name} rejected a delete: {await answer.text()}")
         if await made.get(node, f"k{number}") is not None:
             trouble.append(f"{node.name} still has k{number}")
         if not await made.is_ready(node):
@@ -89,16 +89,16 @@ async def fill_and_relieve(made: LabCluster) -> list[str]:
         node.volume.relieve()
     for node in made.lab_nodes:
         await until_written(made, node, f"again/{node.name}", WRITES_AGAIN_S)
-    assert pids(made) == before, "nobody restarted"
+    assert pids(made) == before, "a node restarted"
     if (after := await made.highest_term()) != term:
-        trouble.append(f"a full disk is no reason for an election: term {after} and not {term}")
+        trouble.append(f"the full disk caused an election: term {term} became {after}")
     return trouble
 
 
-async def test_a_volume_filled_by_the_clients_themselves_never_breaks_a_node(
+async def test_clients_filling_the_volume_never_crash_a_node(
     tmp_path: Path,
 ) -> None:
-    """The refusal comes before the disk is full, however fast the writes; deletes make room again."""
+    """Even fast writes are rejected before the disk is full, and deletes free space again."""
     async with lab_cluster(tmp_path, volume_mib=MIB) as made:
         await healthy(made)
         before = pids(made)
@@ -131,20 +131,20 @@ async def test_a_volume_filled_by_the_clients_themselves_never_breaks_a_node(
 
         async def is_deleted() -> bool:
             async with made.session.delete(f"{leader.url}/v1/kv/fill/?recurse") as answer:
-                # On a busy machine the writes may have come so far that the leader has to make room first.
+                # On a busy host, the volume may be so full that the leader must free space first.
                 text = await answer.text()
                 assert answer.status == 200 or REASON in text, (answer.status, text)
                 return answer.status == 200
 
         await made.until(is_deleted, "the keys are deleted")
         await until_written(made, leader, "after", 60.0)
-        assert pids(made) == before, "nobody restarted"
+        assert pids(made) == before, "a node restarted"
         await digests_equal(made)
         check_logs(made)
 
 
-async def test_a_follower_with_no_space_at_all_costs_nothing_but_itself(tmp_path: Path) -> None:
-    """It may end, with a clear line, and comes back once there is room; nothing acknowledged is lost."""
+async def test_completely_full_follower_does_not_affect_the_cluster(tmp_path: Path) -> None:
+    """The follower may log the cause and exit. It recovers without data loss once space is free."""
     async with lab_cluster(tmp_path, volume_mib=MIB) as made:
         await healthy(made)
         leader = await made.lab_leader()

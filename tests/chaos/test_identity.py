@@ -1,4 +1,4 @@
-"""Lost volumes and old volumes: a name is not an identity (RC-47, RC-49, RC-51)."""
+"""Lost and outdated volumes: a node is identified by its ID, not its name (RC-47, RC-49, RC-51)."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ def node_id(node: Node) -> str:
 
 
 async def voters(made: Cluster, node: Node) -> dict[str, str]:
-    """Node id of each voter, by name."""
+    """Return the node ID of each voter, by name."""
     return {m["Node"]: m["ID"] for m in await made.members(node) if m["Voter"]}
 
 
 async def remove(made: Cluster, asked: Node, member: str) -> None:
-    """Remove a member. Refused for now is no failure: a voter that would be left may be late."""
+    """Remove a member. Retry on errors, because removal is rejected while another voter lags."""
     deadline, asked_before = time.monotonic() + 20.0, False
     while True:
         async with made.session.delete(
             f"{asked.url}/v1/operator/raft/peer", params={"id": member}
         ) as answer:
             text = await answer.text()
-        # One whose outcome nobody could tell may have been done.
+        # An earlier attempt with an unknown outcome may have succeeded.
         if answer.status == 200 or (asked_before and "was not found" in text):
             return
         assert time.monotonic() < deadline, (answer.status, text)
@@ -45,10 +45,10 @@ async def remove(made: Cluster, asked: Node, member: str) -> None:
         await asyncio.sleep(0.1)
 
 
-async def found_without_the_last_one_hearing_of_it(made: LabCluster) -> dict[str, str]:
-    """Found a cluster on empty volumes and end the third node at once; what that one knew, on its disk.
+async def bootstrap_and_kill_third_node(made: LabCluster) -> dict[str, str]:
+    """Bootstrap on empty volumes, kill the third node immediately, and return its stored identity.
 
-    It has promised itself, and the word of the founding is under way to it for 400 ms.
+    The node has pledged to join, but news of the bootstrap takes 400 ms to reach it.
     """
     founder, other, victim = made.lab_nodes
     for node in made.lab_nodes:
@@ -62,14 +62,14 @@ async def found_without_the_last_one_hearing_of_it(made: LabCluster) -> dict[str
     async def founded() -> bool:
         return bool(founder.events("cluster_founded", since=founder.life_at))
 
-    await made.until(founded, "the cluster is founded")
+    await made.until(founded, "the cluster is bootstrapped")
     victim.kill()
     made.network.heal()
     return dict(json.loads((victim.data / "identity.json").read_text())["identity"])
 
 
 async def test_a_wiped_voter_is_replaced_through_a_learner(tmp_path: Path) -> None:
-    """RC-49: it never votes under its old identity, and the cluster ends with three voters."""
+    """The node never votes under its old ID, and the cluster ends up with three voters (RC-49)."""
     async with cluster(tmp_path) as made:
         leader = await made.leader()
         await made.ready()
@@ -89,11 +89,11 @@ async def test_a_wiped_voter_is_replaced_through_a_learner(tmp_path: Path) -> No
             voting = {member["ID"] for member in members if member["Voter"]}
             return len(members) == len(voting) == 3 and old_id not in voting
 
-        await made.until(replaced, "the new incarnation votes in the old one's place")
+        await made.until(replaced, "the new incarnation has replaced the old voter")
         await made.ready()
         new_id = node_id(victim)
         assert new_id != old_id
-        # Said by whoever led at that moment; a leader that is deposed too early leaves it to the next one.
+        # The current leader logs each change. If it is deposed early, the next leader continues.
         changes = [
             (event["term"], event["index"], event["event"])
             for event in made.events("learner_added", "learner_promoted")
@@ -103,9 +103,9 @@ async def test_a_wiped_voter_is_replaced_through_a_learner(tmp_path: Path) -> No
         assert (order[0], order[-1]) == ("learner_added", "learner_promoted"), changes
         assert len(order) == 2 or len({term for term, *_ in changes}) > 1, changes
         granted = [event for event in victim.events("granted_vote") if event["term"] <= known]
-        assert not granted, "it took part in a term that its old incarnation knew"
+        assert not granted, "the node voted in a term from before it was wiped"
         check_kept(writers, await made.dump(victim, "before/"))
-        # Now it counts: with the third node gone, the leader and it are a quorum.
+        # The node is a full voter: without the third node, it forms a quorum with the leader.
         third = next(n for n in made.nodes if n not in (leader, victim))
         third.kill()
         await made.write(leader, "after", "1")
@@ -115,13 +115,13 @@ async def test_a_wiped_voter_is_replaced_through_a_learner(tmp_path: Path) -> No
 async def test_an_old_volume_of_a_removed_member_comes_back_as_a_new_incarnation(
     tmp_path: Path,
 ) -> None:
-    """RC-51: it is told that it was removed, sets its data aside, joins afresh, raises no term."""
+    """The node learns of its removal, quarantines its data and rejoins with no election (RC-51)."""
     async with cluster(tmp_path) as made:
         await in_one_of_three(partial(come_back_after_a_removal, made))
 
 
 async def come_back_after_a_removal(made: Cluster) -> list[str]:
-    """Remove a node that is down, start it again, and say how its return disturbed the cluster."""
+    """Remove a stopped node, restart it, and return any disruption that this caused."""
     leader = await made.leader()
     await made.ready()
     victim = next(node for node in made.nodes if node is not leader)
@@ -137,25 +137,25 @@ async def come_back_after_a_removal(made: Cluster) -> list[str]:
         return len(await voters(made, leader)) == 3
 
     await made.until(back, "the node is a voter again")
-    # Whatever the others went through: nobody would vote for it, and without votes no term is raised.
+    # No node grants it a pre-vote, so it cannot raise the term, even if others held elections.
     assert not victim.events("became_candidate", since=start_at)
     await made.ready()
     assert node_id(victim) != old_id
     assert (victim.data / f"set-aside-{old_id}").is_dir(), sorted(victim.data.iterdir())
     assert await made.get(victim, "meanwhile") == old_id
     after = await made.highest_term()
-    return [] if after == before else [f"term {after} and not {before}"]
+    return [] if after == before else [f"term {before} became {after}"]
 
 
 @pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "machines")
-async def test_a_founding_node_that_is_removed_before_it_heard_of_the_founding_joins_anew(
+async def test_node_removed_before_learning_of_the_bootstrap_rejoins(
     tmp_path: Path,
 ) -> None:
-    """Its promise to the cluster that does not want it any more must not keep it out for ever."""
+    """A pledge to a cluster that has since removed the node must not block it forever."""
     async with lab_cluster(tmp_path, start=False) as made:
         victim = made.lab_nodes[2]
-        for _ in range(3):  # a machine that stalls for so long is no reason to fail
-            record = await found_without_the_last_one_hearing_of_it(made)
+        for _ in range(3):  # retry in case the test host stalls
+            record = await bootstrap_and_kill_third_node(made)
             if not record["cluster_id"]:
                 break
         assert record["pledge"]
@@ -169,16 +169,16 @@ async def test_a_founding_node_that_is_removed_before_it_heard_of_the_founding_j
         async def back() -> bool:
             return len(await voters(made, leader)) == 3
 
-        await made.until(back, "it is a voter")
+        await made.until(back, "the node is a voter")
         assert node_id(victim) != old_id
         await made.write(leader, "a", "1")
         assert await made.get(victim, "a") == "1"
 
 
-async def test_an_old_copy_of_a_volume_is_noticed_although_everybody_restarted(
+async def test_rolled_back_volume_is_detected_after_all_nodes_restart(
     tmp_path: Path,
 ) -> None:
-    """RC-54: the others have stored what they heard of; the node says why it stops, and stays down."""
+    """Peers persist what they know of the node, so it logs the cause and stays down (RC-54)."""
     async with cluster(tmp_path) as made:
         leader = await made.leader()
         await made.ready()
@@ -198,18 +198,18 @@ async def test_an_old_copy_of_a_volume_is_noticed_although_everybody_restarted(
         async def gone() -> bool:
             return not victim.is_running
 
-        await made.until(gone, "the node on the old copy ended")
+        await made.until(gone, "the node on the old copy exits")
         assert any(e.get("reason") == "VolumeRolledBack" for e in victim.events("node_must_stop"))
         assert (victim.data / "DAMAGED").exists()
         others = [node for node in made.nodes if node is not victim]
         await made.ready()
         assert await made.get(others[0], "newer") == "1"
         victim.start()
-        await made.until(gone, "it does not start on the old copy again")
+        await made.until(gone, "the node exits again after a restart")
 
 
 async def test_a_live_member_that_is_removed_stops_with_a_clear_status(tmp_path: Path) -> None:
-    """RC-47: told, stored, out; it does not sneak back in by itself."""
+    """The node learns of its removal, exits with an error and does not rejoin (RC-47)."""
     async with cluster(tmp_path) as made:
         leader = await made.leader()
         await made.ready()
@@ -219,15 +219,15 @@ async def test_a_live_member_that_is_removed_stops_with_a_clear_status(tmp_path:
         async def gone() -> bool:
             return not victim.is_running
 
-        await made.until(gone, "the removed node ended")
+        await made.until(gone, "the removed node exits")
         assert victim.process is not None
         assert victim.process.returncode != 0
         assert len(await made.members(leader)) == 2
         await made.write(leader, "two", "2")
 
 
-async def test_a_node_that_is_told_to_leave_is_removed_and_ends_well(tmp_path: Path) -> None:
-    """``PUT /v1/agent/leave``, of the leader; started again it joins as a new member."""
+async def test_leave_removes_the_node_and_exits_cleanly(tmp_path: Path) -> None:
+    """The leader gets ``PUT /v1/agent/leave``. After a restart it joins as a new member."""
     async with cluster(tmp_path) as made:
         leader = await made.leader()
         await made.ready()
@@ -238,7 +238,7 @@ async def test_a_node_that_is_told_to_leave_is_removed_and_ends_well(tmp_path: P
         async def gone() -> bool:
             return not leader.is_running
 
-        await made.until(gone, "it ended")
+        await made.until(gone, "the node exits")
         assert leader.process is not None
         assert leader.process.returncode == 0, leader.log.read_text()[-2000:]
         assert leader.events("left_cluster")
@@ -250,11 +250,11 @@ async def test_a_node_that_is_told_to_leave_is_removed_and_ends_well(tmp_path: P
             found = await voters(made, survivor)
             return len(found) == 3 and old_id not in found.values()
 
-        await made.until(back, "it joined anew")
+        await made.until(back, "the node has rejoined with a new ID")
 
 
-async def test_a_stopping_leader_hands_over_before_it_leaves(tmp_path: Path) -> None:
-    """RC-57: SIGTERM of the leader is no outage, and no change of membership."""
+async def test_stopping_leader_transfers_leadership(tmp_path: Path) -> None:
+    """SIGTERM to the leader causes neither an outage nor a membership change (RC-57)."""
     async with cluster(tmp_path) as made:
         await made.ready()
         async with Writers(made, 4, "w") as writers:
@@ -264,7 +264,7 @@ async def test_a_stopping_leader_hands_over_before_it_leaves(tmp_path: Path) -> 
 
 
 async def stop_the_leader(made: Cluster, writers: Writers) -> list[str]:
-    """And say what was not as smooth as it should be. Afterwards everybody is there again."""
+    """Stop and restart the leader, and return any disruption that this caused."""
     leader = await made.leader()
     began, elections_before = time.monotonic(), len(made.events("became_pre_candidate"))
     assert await asyncio.to_thread(leader.stop) == 0, made.tails()
@@ -274,7 +274,7 @@ async def stop_the_leader(made: Cluster, writers: Writers) -> list[str]:
     await writers.first_after(time.monotonic() + 0.5, 10.0)
     trouble = []
     if len(made.events("became_pre_candidate")) > elections_before:
-        trouble.append("a time-out ended its lead, not a hand-over")
+        trouble.append("an election timeout occurred instead of a leadership transfer")
     gap = writers.longest_gap(began)
     if gap >= 1.0:
         trouble.append(f"nothing was written for {gap:.1f} s")

@@ -1,4 +1,4 @@
-"""SIGKILL: of everything at once, and of the leader under load. Nothing acknowledged may be lost."""
+"""No acknowledged write is lost when the leader or all nodes get SIGKILL under load."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ GAP_S_MAX = 3.0
 
 
 async def test_acknowledged_writes_survive_sigkill_of_all_nodes(tmp_path: Path) -> None:
-    """RC-1, RC-8: an acknowledged write is on a quorum's disks, whatever moment the end comes."""
+    """An acknowledged write is on the disks of a quorum, whenever the kill happens (RC-1, RC-8)."""
     rng = random.Random(20)
     total = 0
     async with cluster(tmp_path) as made:
@@ -43,14 +43,14 @@ async def test_acknowledged_writes_survive_sigkill_of_all_nodes(tmp_path: Path) 
     print(json.dumps({"rounds": ROUNDS, "acknowledged": total, "lost": 0}))
 
 
-async def test_writes_go_on_within_three_seconds_of_the_leaders_sigkill(tmp_path: Path) -> None:
+async def test_writes_resume_within_three_seconds_of_killing_the_leader(tmp_path: Path) -> None:
     """A new leader takes over, and nothing that the old one acknowledged is lost."""
     rng = random.Random(21)
     gaps = []
     total = 0
     async with cluster(tmp_path) as made:
         for number in range(ROUNDS):
-            for attempt in range(3):  # a machine that stalls for so long is no reason to fail
+            for attempt in range(3):  # retry in case the test host stalls
                 gap, acknowledged = await kill_the_leader(made, f"round{number}.{attempt}", rng)
                 total += acknowledged
                 if gap < GAP_S_MAX:
@@ -63,10 +63,10 @@ async def test_writes_go_on_within_three_seconds_of_the_leaders_sigkill(tmp_path
 
 
 async def kill_the_leader(made: Cluster, prefix: str, rng: random.Random) -> tuple[float, int]:
-    """Under load, and check that nothing is lost.
+    """Kill the leader under load and check that no write is lost.
 
     Returns:
-        For how many seconds nothing was acknowledged, and how many writes were in all.
+        The length of the outage in seconds, and the number of acknowledged writes.
     """
     leader = await made.leader()
     await made.ready()

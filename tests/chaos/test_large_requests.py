@@ -1,4 +1,4 @@
-"""What is large goes through any node, or is refused; it never costs a connection or a leader."""
+"""Large requests succeed on any node or are rejected. They never break a connection or a leader."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.chaos.processes import cluster
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
 
 
-async def test_many_large_answers_come_back_through_a_follower(tmp_path: Path) -> None:
-    """Each transaction writes, and reads nearly as much as it may: together more than may wait to be sent."""
+async def test_many_large_responses_are_forwarded_by_a_follower(tmp_path: Path) -> None:
+    """Each transaction writes, and reads close to the limit. Together they exceed the send buffer."""
     async with cluster(tmp_path) as made:
         await made.ready()
         leader = await made.leader()
@@ -37,8 +37,8 @@ async def test_many_large_answers_come_back_through_a_follower(tmp_path: Path) -
         assert not made.events("peer_lost", "protocol_violated")
 
 
-async def test_a_write_that_no_frame_can_carry_ends_no_leader(tmp_path: Path) -> None:
-    """The largest value and the longest key that the settings allow, together."""
+async def test_write_too_large_for_a_frame_is_rejected_without_a_crash(tmp_path: Path) -> None:
+    """Combines the largest value and the longest key that the settings allow."""
     flags = ["--value-bytes-max=8MiB", "--key-bytes-max=64KiB", "--url-bytes-max=128KiB"]
     async with cluster(tmp_path, flags=flags) as made:
         await made.ready()

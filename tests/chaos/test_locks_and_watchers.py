@@ -1,4 +1,4 @@
-"""Fifty clients with locks and forty watchers while the leader is killed again and again."""
+"""Fifty lock clients and forty watchers while the leader is killed repeatedly."""
 
 from __future__ import annotations
 
@@ -30,12 +30,14 @@ SECONDS = float(os.environ.get("KVNODE_CHAOS_SECONDS", "100"))
 LOCKERS = 50
 PREFIXES = 20
 LOG_ENTRIES = 300
-"""Kept by the log: whoever is away for some seconds needs a snapshot."""
+"""The log is this short so that a node needs a snapshot after a few seconds of downtime."""
 
 
-async def test_locks_and_watchers_keep_their_promises_through_kills(tmp_path: Path) -> None:
-    """RC-61 to RC-65: never two holders by index, no session ended early, lock-delay kept; watchers never
-    miss the final state, and no index falls, over kills, compaction and installed snapshots.
+async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(tmp_path: Path) -> None:
+    """Checks RC-61 to RC-65 across kills, compaction and snapshot installation.
+
+    A lock has one holder at any index, no session expires early, and lock-delay is enforced. Watchers
+    see the final state, and their index never decreases.
     """
     flags = ["--session-ttl-min-s", "1", "--log-entries-max", str(LOG_ENTRIES)]
     async with cluster(tmp_path, flags=flags) as made:
@@ -69,7 +71,7 @@ async def test_locks_and_watchers_keep_their_promises_through_kills(tmp_path: Pa
             "wakes": sum(watcher.wakes for watcher in watchers),
         }  # fmt: skip
         print(json.dumps(figures))
-        # With less the run proves nothing.
+        # A run with less activity proves nothing.
         assert kills >= SECONDS / 15, figures
         assert len(notes.holds) >= SECONDS / 4, figures
         assert installed >= 1, figures
@@ -77,7 +79,7 @@ async def test_locks_and_watchers_keep_their_promises_through_kills(tmp_path: Pa
 
 
 async def kill_leaders(made: Cluster, seconds: float) -> int:
-    """SIGKILL the leader every few seconds; it comes back a while later. Returns how often."""
+    """Kill and restart the leader every few seconds. Return the number of kills."""
     rng = random.Random(31)
     end = time.monotonic() + seconds
     kills = 0
@@ -93,9 +95,10 @@ async def kill_leaders(made: Cluster, seconds: float) -> int:
 
 
 async def final_states_are_seen(made: Cluster, watchers: list[Watcher]) -> None:
-    """Once nobody writes, each watcher comes to what is there, by being woken and not by a time-out."""
+    """Check that every watcher reaches the final state after the writes stop."""
     ask = Asker(made, random.Random(32))
-    await asyncio.sleep(8.0)  # writes of unknown outcome come to their end: 7 s are held at most
+    # let writes with an unknown outcome finish; a node holds them for up to 7 s
+    await asyncio.sleep(8.0)
     final = pairs(await ask.until_answered("GET", "/v1/kv/watched/?recurse"))
 
     async def all_seen() -> bool:

@@ -1,4 +1,4 @@
-"""The instruments themselves: a partition that cuts nothing would make every other test here pass."""
+"""Tests of the fault injection itself. If it did nothing, every other chaos test would pass."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ needs_volumes = pytest.mark.skipif(bool(lacks_volumes()), reason=lacks_volumes()
 
 
 PATIENCE_S = 5.0
-"""Where every packet must come back: a machine may stall for a while."""
+"""Timeout for packets that must return. It is generous because the test host may stall."""
 
 
 def ping(
     source: Machine, target: Machine, count: int = 1, *, wait_s: float = 0.15
 ) -> tuple[int, float]:
-    """How many of ``count`` packets came back in time, and the quickest way there and back in ms."""
-    # No ping program is needed: UDP, echoed by a process over there.
+    """Return how many of ``count`` packets returned in time, and the best round-trip time in ms."""
+    # Uses a UDP echo process on the target, so that no ping program is needed.
     script = (
         "import socket,sys,time\n"
         "s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM)\n"
@@ -73,7 +73,7 @@ def echo(machine: Machine) -> subprocess.Popen[bytes]:
 
 
 def until_cut(lab: Laboratory, count: int) -> None:
-    """Wait until so many packets ran into a cut, and see that there were no more."""
+    """Wait until exactly ``count`` packets have been dropped by cut links."""
     deadline = time.monotonic() + PATIENCE_S
     while lab.network.counts()["cut"] < count:
         assert time.monotonic() < deadline, lab.network.counts()
@@ -81,7 +81,7 @@ def until_cut(lab: Laboratory, count: int) -> None:
     assert lab.network.counts()["cut"] == count
 
 
-def test_the_network_does_what_it_is_told(tmp_path: Path) -> None:
+def test_network_faults_take_effect(tmp_path: Path) -> None:
     with laboratory(tmp_path, 2, seed=1) as lab:
         one, two = lab.machines
         echoes = [echo(one), echo(two)]
@@ -90,10 +90,10 @@ def test_the_network_does_what_it_is_told(tmp_path: Path) -> None:
             assert (back, ms < 50) == (20, True)
             lab.network.cut([one], [two], both=False)
             assert ping(one, two)[0] == 0
-            assert ping(one, lab.clients, 1)[0] == 0, "nobody echoes there"
+            assert ping(one, lab.clients, 1)[0] == 0, "the client machine runs no echo process"
             assert ping(lab.clients, two, wait_s=PATIENCE_S)[0] == 1, "clients reach both sides"
             until_cut(lab, 1)
-            # The request arrives, the answer does not: only one direction is cut.
+            # Only one direction is cut: the request arrives but the response does not.
             assert ping(two, one)[0] == 0
             until_cut(lab, 2)
             lab.network.heal()
@@ -117,7 +117,7 @@ def test_the_network_does_what_it_is_told(tmp_path: Path) -> None:
 
 
 @needs_volumes
-def test_a_power_cut_loses_what_was_not_synced_and_nothing_else(tmp_path: Path) -> None:
+def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
     with laboratory(tmp_path, 1) as lab:
         volume = Volume(lab.machines[0], 32)
         synced, unsynced = volume.seen / "synced", volume.seen / "unsynced"
@@ -140,11 +140,11 @@ def test_a_power_cut_loses_what_was_not_synced_and_nothing_else(tmp_path: Path) 
         assert synced.read_bytes()[:10_000] == b"x" * 10_000
         assert b"y" not in synced.read_bytes()
         lost = not unsynced.exists() or unsynced.read_bytes() != b"x" * 10_000
-        assert lost, "the name was synced with the folder, the bytes were not"
+        assert lost, "unsynced file contents survived the power cut"
 
 
 @needs_volumes
-def test_a_volume_can_be_filled_and_relieved(tmp_path: Path) -> None:
+def test_volume_can_be_filled_and_freed(tmp_path: Path) -> None:
     with laboratory(tmp_path, 1) as lab:
         volume = Volume(lab.machines[0], 32)
         empty = volume.free_bytes()
@@ -156,7 +156,7 @@ def test_a_volume_can_be_filled_and_relieved(tmp_path: Path) -> None:
 
 @needs_volumes
 def test_nothing_is_left_when_the_test_itself_is_killed(tmp_path: Path) -> None:
-    """Namespaces, mounts and processes have no owner but the test's process."""
+    """Namespaces, mounts and processes all disappear with the test process."""
     script = (
         "import sys, time; from pathlib import Path\n"
         "from tests.chaos.machines import laboratory, Volume\n"
@@ -187,6 +187,6 @@ def _loop_files() -> list[str]:
     for path in Path("/sys/block").glob("loop*/loop/backing_file"):
         try:
             found.append(path.read_text().strip())
-        except OSError:  # let go of just now
+        except OSError:  # the loop device was just detached
             continue
     return found

@@ -1,8 +1,8 @@
-"""Minutes of faults at random, clients that write everything down, and a verdict at the end.
+"""Injects random faults for several minutes, then checks the history that the clients recorded.
 
-``KVNODE_CHAOS_MINUTES`` (default 2) says how long, ``KVNODE_CHAOS_SEED`` chooses the schedule (by default
-that of this source; the system's own timing is never the same twice), ``KVNODE_CHAOS_NODES`` how many nodes
-(default 2).
+``KVNODE_CHAOS_MINUTES`` sets the duration (default 2) and ``KVNODE_CHAOS_NODES`` the number of nodes
+(default 3). ``KVNODE_CHAOS_SEED`` selects the fault schedule and by default is derived from the source
+code. Timing differs between runs even with the same seed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MINUTES = float(os.environ.get("KVNODE_CHAOS_MINUTES", "2"))
 SEED = int(os.environ.get("KVNODE_CHAOS_SEED", "0")) or source_base()
 NODES = int(os.environ.get("KVNODE_CHAOS_NODES", "3"))
 OVERTIME = 2.0
-"""How many times as long a slow machine may take until there was enough traffic."""
+"""Factor by which a slow host may extend the run to reach the minimum of faults and operations."""
 FAULTS_PER_MINUTE_MIN = 20 / 3
 OPERATIONS_PER_MINUTE_MIN = 10_000 / 3
 KINDS_MIN = 10
@@ -38,15 +38,15 @@ pytestmark = [
 ]
 
 
-async def test_no_fault_makes_the_cluster_lose_or_lie(tmp_path: Path) -> None:
-    """All of RC-1 to RC-75 at once: nothing acknowledged is lost, no linearizable read is stale."""
+async def test_random_faults_cause_no_lost_write_or_stale_read(tmp_path: Path) -> None:
+    """No acknowledged write is lost and no linearizable read is stale (RC-1 to RC-75)."""
     rng = random.Random(SEED)
     volumes = not lacks_volumes()
     flags = [f"--log-entries-max={rng.choice((200, 1000, 20_000))}"]
     print(f"\nKVNODE_CHAOS_SEED={SEED} KVNODE_CHAOS_NODES={NODES} {' '.join(flags)}")
     for kind, why in kinds(volumes=volumes).items():
         if why:
-            print(f"left out: {kind}: {why}")
+            print(f"skipped: {kind}: {why}")
     async with lab_cluster(
         tmp_path, NODES, flags=flags, volume_mib=VOLUME_MIB * volumes, fake_clock=True, seed=SEED
     ) as made:
@@ -54,7 +54,7 @@ async def test_no_fault_makes_the_cluster_lose_or_lie(tmp_path: Path) -> None:
         began = time.monotonic()
         async with Workload(made, SEED) as load:
             nemesis = Nemesis(made, load, rng, volumes)
-            while _goes_on(time.monotonic() - began, nemesis, load):
+            while _should_continue(time.monotonic() - began, nemesis, load):
                 await nemesis.step()
             lasted = time.monotonic() - began
             await load.stop()
@@ -76,15 +76,17 @@ async def test_no_fault_makes_the_cluster_lose_or_lie(tmp_path: Path) -> None:
         "recovery_s_max": round(max(nemesis.recoveries), 2),
     }
     print(json.dumps(figures))
-    assert len(nemesis.done) >= FAULTS_PER_MINUTE_MIN * MINUTES, "void: too few faults"
+    assert len(nemesis.done) >= FAULTS_PER_MINUTE_MIN * MINUTES, "inconclusive: too few faults"
     assert figures["kinds"] >= min(KINDS_MIN, FAULTS_PER_MINUTE_MIN * MINUTES / 2), (
-        "void: too few kinds"
+        "inconclusive: too few kinds"
     )
-    assert load.completed() >= OPERATIONS_PER_MINUTE_MIN * MINUTES, "void: too little traffic"
+    assert load.completed() >= OPERATIONS_PER_MINUTE_MIN * MINUTES, (
+        "inconclusive: too little traffic"
+    )
 
 
-def _goes_on(lasted: float, nemesis: Nemesis, load: Workload) -> bool:
-    """Until the time is up and enough has happened, but not for ever."""
+def _should_continue(lasted: float, nemesis: Nemesis, load: Workload) -> bool:
+    """Continue until the time is up and there was enough activity, or overtime has run out."""
     enough = (
         len(nemesis.done) >= FAULTS_PER_MINUTE_MIN * MINUTES
         and load.completed() >= OPERATIONS_PER_MINUTE_MIN * MINUTES

@@ -1,4 +1,4 @@
-"""Nodes that move: an address is a hint, never an identity (RC-53, RC-56)."""
+"""Nodes that change address. An address is only a hint, never an identity (RC-53, RC-56)."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ pytestmark = [
 ]
 
 
-async def test_two_nodes_that_move_out_of_each_others_sight_meet_again(tmp_path: Path) -> None:
-    """Each knows only where the other was; the third, which saw both, tells them."""
+async def test_two_nodes_that_move_while_disconnected_find_each_other(tmp_path: Path) -> None:
+    """Each knows only the other's old address, and learns the new one from the third node."""
     async with lab_cluster(tmp_path) as made:
         await healthy(made)
         one, two, third = made.lab_nodes
@@ -44,12 +44,13 @@ async def test_two_nodes_that_move_out_of_each_others_sight_meet_again(tmp_path:
             addresses = {member["Address"] for member in await made.members(third)}
             return addresses >= {"10.77.0.101:8300", "10.77.0.102:8300"}
 
-        await made.until(knows_both, "the third was greeted from both new addresses")
+        await made.until(knows_both, "the third node knows both new addresses")
         made.network.heal()
         await healthy(made)
 
         async def met() -> bool:
-            # Each shows where it heard the other one itself; the way there, only the third could tell.
+            # Each node lists the address of its own connection to the other, which it can only have
+            # learned from the third node.
             at_one, at_two = [
                 {member["Node"]: member["Address"] for member in await made.members(node)}
                 for node in (one, two)
@@ -57,8 +58,8 @@ async def test_two_nodes_that_move_out_of_each_others_sight_meet_again(tmp_path:
             shown = at_one.get(two.name), at_two.get(one.name)
             return shown == ("10.77.0.102:8300", "10.77.0.101:8300")
 
-        await made.until(met, "the two speak with each other")
-        # Only if they talk to each other can the two do without the third.
+        await made.until(met, "the moved nodes are connected")
+        # The two nodes form a quorum without the third only if they are connected.
         third.kill()
         await made.write(one, "met", "1", timeout_s=30)
         assert await made.get(two, "met") == "1"

@@ -1,4 +1,4 @@
-"""Cut-off nodes: what they refuse, what they still serve, and that they disturb nobody (RC-15 to RC-18)."""
+"""Partitioned nodes serve only stale reads and do not disrupt the cluster (RC-15 to RC-18)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def ask(
     *,
     wait: float = 15,
 ) -> Answer | None:
-    """One request on a connection of its own; None when no answer came in time."""
+    """Send one request on a new connection. Return None if no response arrives in time."""
     connection = Connection(made.lab.clients.socket, node.host, HTTP_PORT)
     try:
         return await connection.request(method, target, body, timeout_s=wait)
@@ -49,10 +49,10 @@ async def term(made: LabCluster, node: LabNode) -> int:
     return int(facts["term"])
 
 
-async def test_a_cut_off_leader_answers_no_linearizable_read_and_acknowledges_no_write(
+async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_no_write(
     tmp_path: Path,
 ) -> None:
-    """RC-17, RC-58: refused or unknown, never a success; ``?stale`` is served, and says what it is."""
+    """Requests fail or have an unknown outcome. ``?stale`` reads work and are marked (RC-17, RC-58)."""
     flags = ["--leader-wait-s=3", "--request-timeout-s=6"]
     async with lab_cluster(tmp_path, flags=flags) as made:
         await healthy(made)
@@ -60,7 +60,7 @@ async def test_a_cut_off_leader_answers_no_linearizable_read_and_acknowledges_no
         others = made.followers(old)
         await made.write(old, "k", "before")
         made.network.cut([old.machine], made.machines(others))
-        # At once, while it still believes that it leads.
+        # Send these immediately, while the node still considers itself the leader.
         requests = [
             ask(made, old, "GET", "/v1/kv/k"),
             ask(made, old, "GET", "/v1/kv/k?consistent"),
@@ -83,7 +83,7 @@ async def test_a_cut_off_leader_answers_no_linearizable_read_and_acknowledges_no
             if answer is not None and answer.status != 504:
                 refused = "retry-after" in answer.headers or b"unknown" in answer.body
                 assert refused or b"timed out" in answer.body, answer
-        # And later, when it knows.
+        # Send these after it has stepped down.
         late = await asyncio.gather(
             ask(made, old, "GET", "/v1/kv/k"),
             ask(made, old, "GET", "/kv/k"),
@@ -109,46 +109,46 @@ async def test_a_cut_off_leader_answers_no_linearizable_read_and_acknowledges_no
         check_logs(made)
 
 
-async def test_a_follower_that_comes_back_raises_no_term(tmp_path: Path) -> None:
-    """RC-15 (pre-vote): while away it asks for votes that nobody hears, and its term stays."""
+async def test_returning_follower_does_not_raise_the_term(tmp_path: Path) -> None:
+    """A partitioned follower's pre-votes go unanswered, so its term does not change (RC-15)."""
     async with lab_cluster(tmp_path) as made:
         await healthy(made)
         async with Writers(made, 2, "w") as writers:
-            await in_one_of_three(partial(go_away_and_come_back, made))
+            await in_one_of_three(partial(partition_and_heal_follower, made))
         for node in made.lab_nodes:
             check_kept(writers, await made.dump(node, "w/"))
         check_logs(made)
 
 
-async def go_away_and_come_back(made: LabCluster) -> list[str]:
-    """Cut a follower off, let it come back, and say what its return disturbed."""
+async def partition_and_heal_follower(made: LabCluster) -> list[str]:
+    """Partition a follower, heal the network, and return any disruption that this caused."""
     away = made.followers(await made.lab_leader())[0]
     made.network.cut([away.machine], made.machines(made.followers(away)))
     before, cut_at = await term(made, away), away.log_end
 
-    async def asks() -> bool:
+    async def started_pre_vote() -> bool:
         return bool(away.events("became_pre_candidate", since=cut_at))
 
-    await made.until(asks, "it asks for votes", 20.0)
-    await asyncio.sleep(4.0)  # several election time-outs: it asks again and again
+    await made.until(started_pre_vote, "the follower starts a pre-vote", 20.0)
+    await asyncio.sleep(4.0)  # several election timeouts, each with a new pre-vote
     assert not away.events("became_candidate", since=cut_at)
     assert await term(made, away) == before
     leader, latest = await made.lab_leader(), await made.highest_term()
     made.network.heal()
     await healthy(made)
-    await asyncio.sleep(2.5)  # whatever it may disturb, it would by now
+    await asyncio.sleep(2.5)  # long enough for any disruption to appear
     trouble = []
     terms = [await term(made, node) for node in made.lab_nodes]
     if terms != [latest] * 3:
-        trouble.append(f"the terms are {terms}, and not {latest}")
+        trouble.append(f"the terms are {terms} instead of {latest}")
     if await made.lab_leader() is not leader:
-        trouble.append(f"{leader.name} does not lead any more")
+        trouble.append(f"{leader.name} is no longer the leader")
     return trouble
 
 
 @pytest.mark.parametrize("heard", [True, False])
-async def test_a_leader_that_is_only_half_cut_off_is_replaced(tmp_path: Path, heard: bool) -> None:
-    """RC-17: one that hears nobody steps down, though all hear it; one that is not heard is left."""
+async def test_leader_behind_a_one_way_partition_is_replaced(tmp_path: Path, heard: bool) -> None:
+    """A leader that cannot receive steps down, and one that cannot send is deposed (RC-17)."""
     async with lab_cluster(tmp_path) as made:
         await healthy(made)
         leader = await made.lab_leader()
@@ -170,8 +170,8 @@ async def test_a_leader_that_is_only_half_cut_off_is_replaced(tmp_path: Path, he
         check_logs(made)
 
 
-async def test_a_bridge_between_two_sides_keeps_the_cluster_quiet(tmp_path: Path) -> None:
-    """RC-18: leader and one follower do not see each other, the third sees both: no endless elections."""
+async def test_partial_partition_causes_no_repeated_elections(tmp_path: Path) -> None:
+    """The leader and one follower cannot reach each other, but the third node reaches both (RC-18)."""
     async with lab_cluster(tmp_path) as made:
         await healthy(made)
         leader = await made.lab_leader()
@@ -212,8 +212,8 @@ asyncio.run(main())
 """
 
 
-async def test_a_client_whose_node_lost_its_host_goes_on_with_another(tmp_path: Path) -> None:
-    """Nothing closes a connection that was kept open, and a write must not wait for it all its time."""
+async def test_client_fails_over_when_its_node_becomes_unreachable(tmp_path: Path) -> None:
+    """The keep-alive connection is never closed, but a write must not spend its whole timeout on it."""
     async with lab_cluster(tmp_path) as made:
         await healthy(made)
         away, *others = made.followers(await made.lab_leader())

@@ -1,4 +1,4 @@
-"""Nodes with deliberate bugs: the clients' history, the ledger and the other checks must find each."""
+"""The checks of the chaos tests must detect each deliberately planted bug."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ pytestmark = [
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
     pytest.mark.skipif(
         not os.environ.get("KVNODE_CHAOS_PLANTED"),
-        reason="two minutes, and left to chance: KVNODE_CHAOS_PLANTED=1 runs it",
+        reason="slow and probabilistic: set KVNODE_CHAOS_PLANTED=1 to run it",
     ),
 ]
 ROUNDS = 8
-"""Each bug must show itself within so many faults of the kinds that bring it out."""
-LOST = "acknowledged writes are lost|no write in|ended by themselves"
-LIED = "no order explains|a value that nobody wrote|was given after|w/[^ ]* holds"
+"""Each bug must be detected within this many rounds of the faults that trigger it."""
+LOST = "acknowledged writes are lost|no write in|exited unexpectedly"
+INCONSISTENT = "no order explains|a value that nobody wrote|was given after|w/[^ ]* holds"
 
 
 @pytest.mark.parametrize(
     ("bug", "faults", "sign"),
     [
-        ("confirm_alone", ("leader_isolated", "stutter_leader"), LIED),
-        ("commit_alone", ("leader_isolated",), f"{LOST}|{LIED}"),
-        ("deny_unknown", ("kill_leader",), LIED),
-        ("sync_nothing", ("power_cut_all",), f"{LOST}|{LIED}"),
-        ("sync_once_more", ("eio_on_sync",), "goes on after an error"),
+        ("confirm_alone", ("leader_isolated", "stutter_leader"), INCONSISTENT),
+        ("commit_alone", ("leader_isolated",), f"{LOST}|{INCONSISTENT}"),
+        ("deny_unknown", ("kill_leader",), INCONSISTENT),
+        ("sync_nothing", ("power_cut_all",), f"{LOST}|{INCONSISTENT}"),
+        ("sync_once_more", ("eio_on_sync",), "kept running after a disk error"),
     ],
     ids=lambda value: value if isinstance(value, str) and value.isidentifier() else "",
 )
@@ -50,13 +50,13 @@ async def test_a_planted_bug_is_found(
     if why:
         pytest.skip(why)
     with pytest.raises(AssertionError, match=sign):
-        await attack(tmp_path, ("tests.chaos.planted", bug), faults, volumes=volumes)
+        await run_faults(tmp_path, ("tests.chaos.planted", bug), faults, volumes=volumes)
 
 
-async def attack(
+async def run_faults(
     directory: Path, module: tuple[str, ...], faults: tuple[str, ...], *, volumes: bool
 ) -> None:
-    """Faults of a few kinds, under more load than usual: a bug needs requests under way to show."""
+    """Inject the given faults under heavy load, because the bugs only affect in-flight requests."""
     mib = VOLUME_MIB * volumes
     async with lab_cluster(directory, volume_mib=mib, module=module) as made:
         await healthy(made)
@@ -65,6 +65,6 @@ async def attack(
             for _ in range(ROUNDS):
                 await asyncio.gather(*(getattr(nemesis, fault)() for fault in faults))
                 silent = [node.name for node in made.lab_nodes if not node.is_running]
-                assert not silent, f"{silent} ended by themselves\n{made.tails()}"
+                assert not silent, f"{silent} exited unexpectedly\n{made.tails()}"
                 await load.first_after(time.monotonic(), RECOVERY_S_MAX)
         await judge(made, load)

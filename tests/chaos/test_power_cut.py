@@ -1,4 +1,4 @@
-"""Power cuts: what was not synced is gone, on one node or on all at once (RC-1, RC-6, RC-9)."""
+"""Power cuts, which discard unsynced data, on one node or on all (RC-1, RC-6, RC-9)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ROUNDS = 4
 
 
 def cut_power(nodes: list[LabNode]) -> None:
-    """Volumes first: nothing that happens in a process afterwards reaches a disk."""
+    """Cut the volumes before killing the processes, so that no later write reaches a disk."""
     for node in nodes:
         assert node.volume is not None
         node.volume.cut_power()
@@ -37,10 +37,10 @@ def cut_power(nodes: list[LabNode]) -> None:
 
 
 async def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged(tmp_path: Path) -> None:
-    """The engine's writes are not synced, the log's are: the log brings everything back."""
+    """The storage engine does not sync its writes, so they are recovered from the synced Raft log."""
     rng = random.Random(9)
     total = 0
-    # Frequent snapshots and compactions, so that some cut falls into one.
+    # Snapshot and compact often, so that some power cuts interrupt these operations.
     async with lab_cluster(tmp_path, volume_mib=64, flags=["--log-entries-max=100"]) as made:
         for turn in range(ROUNDS):
             await healthy(made)
@@ -59,7 +59,7 @@ async def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged(tmp_path: Pat
     print(json.dumps({"rounds": ROUNDS, "acknowledged": total, "lost": 0}))
 
 
-async def test_a_power_cut_of_the_leader_is_no_more_than_its_end(tmp_path: Path) -> None:
+async def test_power_cut_of_the_leader_loses_nothing_acknowledged(tmp_path: Path) -> None:
     async with lab_cluster(tmp_path, volume_mib=64) as made:
         await healthy(made)
         leader = await made.lab_leader()

@@ -44,11 +44,11 @@ def generation(number: int) -> bytes:
 
 
 async def restore(node: Node, data: bytes) -> bool | None:
-    """True: it was done; False: certainly not; None: nobody can say."""
+    """Restore a snapshot. Return True on success, False on failure and None if the outcome is unknown."""
     limit = aiohttp.ClientTimeout(total=120)
     async with aiohttp.ClientSession(timeout=limit) as session:
-        # aiohttp by itself sends a PUT a second time when the connection breaks, although the first may
-        # have been executed: what the second one is answered says nothing of it.
+        # By default aiohttp resends a PUT when the connection breaks. The first request may have been
+        # executed, and the response to the second would not show that.
         session._retry_connection = False
         try:
             async with session.put(f"{node.url}/v1/snapshot?acls=replace", data=data) as answer:
@@ -61,12 +61,12 @@ async def restore(node: Node, data: bytes) -> bool | None:
             return None
 
 
-async def found(made: Cluster, node: Node) -> int:
+async def stored_generation(made: Cluster, node: Node) -> int:
     """Return the generation that a node holds. Fail unless all kinds of records are from that one."""
     saved: list[bytes] = []
 
     async def is_saved() -> bool:
-        """A save that a restore overtakes fails."""
+        """Try to save a snapshot, which fails if a restore completes in the meantime."""
         with suppress(aiohttp.ClientError):
             async with made.session.get(f"{node.url}/v1/snapshot?stale") as response:
                 saved[:] = [await response.read()]
@@ -90,12 +90,12 @@ async def found(made: Cluster, node: Node) -> int:
 
 
 async def is_idle(made: Cluster, node: Node) -> bool:
-    """A node notices only after a moment that its client has hung up."""
+    """Return whether no restore is running. A node takes a moment to notice a disconnect."""
     async with made.session.put(f"{node.url}/v1/snapshot", data=b"?") as response:
         return "failed to decompress" in await response.text()
 
 
-async def test_a_restore_survives_any_kill_whole(tmp_path: Path) -> None:
+async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
     rng = random.Random(9)
     done = undone = 0
     async with cluster(tmp_path) as made:
@@ -109,7 +109,7 @@ async def test_a_restore_survives_any_kill_whole(tmp_path: Path) -> None:
             task = asyncio.create_task(restore(asked, generation(number)))
             await asyncio.sleep(rng.uniform(0.02, 0.7))
             if not victims:
-                task.cancel()  # the client hangs up
+                task.cancel()  # the client disconnects
             for victim in victims:
                 victim.kill()
             await asyncio.sleep(rng.uniform(0.0, 0.5))
@@ -119,10 +119,11 @@ async def test_a_restore_survives_any_kill_whole(tmp_path: Path) -> None:
             answer = None if task.cancelled() else task.result()
             await made.ready()
             await made.until(partial(is_idle, made, asked), "the restore has ended")
-            for node in made.nodes:  # then it has applied a final entry that was still on its way
+            # a barrier, in case the restore's final entry is still in flight
+            for node in made.nodes:
                 await made.until(partial(made.put, node, "barrier", ""), "a write succeeds")
                 await made.get(node, "barrier")
-            states = {await found(made, node) for node in made.nodes}
+            states = {await stored_generation(made, node) for node in made.nodes}
             assert len(states) == 1, states
             after = states.pop()
             assert after in {before, number}

@@ -1,4 +1,4 @@
-"""Certificates, authorities and secrets change, and are introduced, under load."""
+"""Introducing and rotating certificates, CAs and peer secrets under load."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ COUNT = 3
 
 
 class Material:
-    """One node's files."""
+    """The TLS files and the peer secret file of one node."""
 
     def __init__(self, directory: Path) -> None:
         self.tls = Files(directory / "tls")
@@ -62,15 +62,17 @@ def make(directory: Path, scheme: str) -> tuple[list[Node], list[Material]]:
     return nodes, materials
 
 
-async def taken_over(made: Cluster, node: Node, event: str, count: int, timeout_s: float) -> None:
+async def wait_for_reload(
+    made: Cluster, node: Node, event: str, count: int, timeout_s: float
+) -> None:
     async def done() -> bool:
         return len(node.events(event)) >= count
 
     await made.until(done, f"{node.name}: {count} times {event}", timeout_s)
 
 
-async def test_everything_is_changed_without_a_failed_write(tmp_path: Path) -> None:
-    """The authority, every certificate and the secret; node by node, twice by signal, once by itself."""
+async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) -> None:
+    """Rotates the CA, certificates and secret. Two nodes reload on SIGHUP and one by polling."""
     nodes, materials = make(tmp_path, "https")
     for node, material in zip(nodes, materials, strict=True):
         node.flags += material.flags
@@ -84,7 +86,7 @@ async def test_everything_is_changed_without_a_failed_write(tmp_path: Path) -> N
     async with running(nodes, trusting) as made:
         await made.leader()
         await made.ready()
-        # Else aiohttp would ask again by itself, and nobody would see that a connection was cut.
+        # Otherwise aiohttp would retry and hide a broken connection.
         made.session._retry_connection = False
         async with Writers(made, 6, "rotation") as writers:
             await writers.first_after(0.0, 30.0)
@@ -94,14 +96,14 @@ async def test_everything_is_changed_without_a_failed_write(tmp_path: Path) -> N
                     change(material)
                     material.secrets(*secrets)
                     if node is not nodes[0]:
-                        node.signal(signal.SIGHUP)  # the first one notices by itself
+                        node.signal(signal.SIGHUP)  # the first node detects the change itself
                     for event in ("certificate_reloaded", "peer_secret_reloaded"):
-                        await taken_over(made, node, event, number, 20.0)
-            assert not writers.broken, "nothing that stood was cut"
-            # A leader that is deposed because it stalled cannot say what becomes of what it appended.
+                        await wait_for_reload(made, node, event, number, 20.0)
+            assert not writers.broken, "an open connection was broken"
+            # Unknown outcomes are acceptable only if a stalled leader was deposed.
             assert not writers.unknown or await made.highest_term() > term
             made.session._retry_connection = True
-            # Only new connections prove anything: each node in turn starts anew under the new ones.
+            # Only new connections use the new credentials, so restart each node.
             for node in nodes:
                 node.stop()
                 node.start()
@@ -112,12 +114,12 @@ async def test_everything_is_changed_without_a_failed_write(tmp_path: Path) -> N
         for node in nodes:
             assert not node.events("peer_secret_refused")
             assert not node.events("peer_tls_refused")
-        await old_ones_are_refused(made, nodes[2], materials[2])
+        await check_old_credentials_are_rejected(made, nodes[2], materials[2])
     print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))
 
 
-async def old_ones_are_refused(made: Cluster, node: Node, material: Material) -> None:
-    """A node that comes back with what was replaced, first its certificate, then its secret."""
+async def check_old_credentials_are_rejected(made: Cluster, node: Node, material: Material) -> None:
+    """Restart a node with its old certificate, then with its old secret. Peers must reject both."""
     others = [other for other in made.nodes if other is not node]
     node.stop()
     material.tls.issue("first", trust=("first", "second"))
@@ -126,7 +128,7 @@ async def old_ones_are_refused(made: Cluster, node: Node, material: Material) ->
     async def certificate_refused() -> bool:
         return all(other.events("peer_tls_refused") for other in others)
 
-    await made.until(certificate_refused, "the old certificate is refused")
+    await made.until(certificate_refused, "the old certificate is rejected")
     assert not await made.is_ready(node)
     node.stop()
     material.tls.issue("second")
@@ -136,7 +138,7 @@ async def old_ones_are_refused(made: Cluster, node: Node, material: Material) ->
     async def secret_refused() -> bool:
         return any(other.events("peer_secret_refused") for other in others)
 
-    await made.until(secret_refused, "the old secret is refused")
+    await made.until(secret_refused, "the old secret is rejected")
     assert not await made.is_ready(node)
     assert ONE not in "".join(other.log.read_text() for other in made.nodes)
     material.secrets(TWO)
@@ -144,8 +146,8 @@ async def old_ones_are_refused(made: Cluster, node: Node, material: Material) ->
     await made.ready()
 
 
-async def test_tls_and_a_secret_come_to_a_plain_cluster_node_by_node(tmp_path: Path) -> None:
-    """No pause: at every moment two nodes speak with each other."""
+async def test_tls_and_peer_secret_are_enabled_by_rolling_restart(tmp_path: Path) -> None:
+    """There is no outage, because two nodes can communicate at every step."""
     nodes, materials = make(tmp_path, "http")
     async with running(nodes) as made:
         await made.leader()
@@ -159,7 +161,7 @@ async def test_tls_and_a_secret_come_to_a_plain_cluster_node_by_node(tmp_path: P
                     material.secrets(*secrets)
                     if not tls_peers:  # the secret's last step needs no restart
                         node.signal(signal.SIGHUP)
-                        await taken_over(made, node, "peer_secret_reloaded", 1, 20.0)
+                        await wait_for_reload(made, node, "peer_secret_reloaded", 1, 20.0)
                         continue
                     flags = [flag for flag in node.flags if "--tls" not in flag]
                     flags = [flag for flag in flags if "secret" not in flag]

@@ -1,4 +1,4 @@
-"""Peers by SRV against a real DNS server, and all addresses changing at once (RC-53, RC-56)."""
+"""Peer discovery by SRV records from a real DNS server, with changing addresses (RC-53, RC-56)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = [
 
 @contextmanager
 def dns_server(port: int, hosts: dict[str, str], peer_port: int) -> Iterator[None]:
-    """A real dnsmasq on loopback that answers SRV and A as a headless Service does."""
+    """Run dnsmasq on loopback, serving SRV and A records like a headless Service."""
     assert DNSMASQ is not None
     arguments = [
         DNSMASQ, "--keep-in-foreground", "--no-resolv", "--no-hosts", "--no-daemon",
@@ -51,7 +51,7 @@ def dns_server(port: int, hosts: dict[str, str], peer_port: int) -> Iterator[Non
 async def test_nodes_that_know_only_the_services_name_form_one_cluster(
     tmp_path: Path, name: str
 ) -> None:
-    """Then all of them change addresses at once, and find each other again with their data."""
+    """The nodes then all change address at the same time, and reconnect with their data intact."""
     dns_port, peer_port, *http_ports = free_ports(5)
     flags = [
         "--bootstrap-expect=3",
@@ -69,7 +69,7 @@ async def test_nodes_that_know_only_the_services_name_form_one_cluster(
                 tmp_path / f"kvnode-{number}",
                 http_ports[number],
                 peer_port,
-                # The address in a pod is its own; others find it by name only.
+                # As in a pod, a node knows its own address, and peers find it only through DNS.
                 [*flags, f"--advertise={address}"],
                 host=address,
             )
@@ -100,7 +100,7 @@ async def test_nodes_that_know_only_the_services_name_form_one_cluster(
 
 
 async def test_one_certificate_for_the_services_names_is_enough(tmp_path: Path) -> None:
-    """A wildcard, names by SRV, and all addresses changing at once: what a StatefulSet has."""
+    """As in a StatefulSet: a wildcard certificate, SRV discovery, and all addresses changing."""
     dns_port, peer_port, *http_ports = free_ports(5)
     files = Files(tmp_path / "tls")
     files.issue(hosts=("*." + HOST.partition(".")[2],))

@@ -1,4 +1,4 @@
-"""SIGTERM while another node is down: the majority is kept until it is back."""
+"""After SIGTERM, a node that is needed for the quorum keeps running until another node returns."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
 PATIENT = ["--majority-wait-s=30"]
 
 
-async def code_of(node: Node, timeout_s: float) -> int:
+async def wait_for_exit(node: Node, timeout_s: float) -> int:
     assert node.process is not None
     return await asyncio.to_thread(node.process.wait, timeout_s)
 
 
 async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None:
-    """As the controller of a ``Parallel`` StatefulSet does it, the leader being the one that is restarted."""
+    """The leader is restarted in the way that the controller of a ``Parallel`` StatefulSet does it."""
     async with cluster(tmp_path, flags=PATIENT) as made:
         await made.ready()
         going = await made.leader()
@@ -41,7 +41,7 @@ async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None
                 assert f"is waiting for {dead.name}" in said
             assert await made.put(going, "still", "served")
             dead.start()
-            assert await code_of(going, 20.0) == 0
+            assert await wait_for_exit(going, 20.0) == 0
             await writers.first_after(time.monotonic(), 5.0)
         assert going.events("majority_awaited")
         assert going.events("majority_reached")
@@ -49,7 +49,7 @@ async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("dead", [0, 1])
-async def test_all_that_are_stopped_at_once_end_at_once(tmp_path: Path, dead: int) -> None:
+async def test_nodes_stopped_together_exit_promptly(tmp_path: Path, dead: int) -> None:
     async with cluster(tmp_path, flags=PATIENT) as made:
         await made.ready()
         for node in made.nodes[:dead]:
@@ -58,39 +58,41 @@ async def test_all_that_are_stopped_at_once_end_at_once(tmp_path: Path, dead: in
         began = time.monotonic()
         for node in left:
             node.signal(signal.SIGTERM)
-        assert await asyncio.gather(*(code_of(node, 30.0) for node in left)) == [0] * len(left)
+        assert await asyncio.gather(*(wait_for_exit(node, 30.0) for node in left)) == [0] * len(
+            left
+        )
         assert time.monotonic() - began < 12.0
         assert not made.events("majority_not_reached")
 
 
-async def test_a_person_at_the_terminal_waits_for_nobody(tmp_path: Path) -> None:
-    """SIGINT stops in good order and at once; after SIGTERM a second signal ends the node."""
+async def test_sigint_or_second_signal_skips_the_wait_for_quorum(tmp_path: Path) -> None:
+    """SIGINT shuts down gracefully without waiting. A second signal after SIGTERM forces an exit."""
     async with cluster(tmp_path, flags=PATIENT) as made:
         await made.ready()
         dead, first, second = made.nodes
         dead.kill()
         second.signal(signal.SIGTERM)
         await made.until(
-            lambda: asyncio.to_thread(second.events, "majority_awaited"), "it waits", 15.0
+            lambda: asyncio.to_thread(second.events, "majority_awaited"), "the node waits", 15.0
         )
         second.signal(signal.SIGTERM)
-        assert await code_of(second, 5.0) == 1
+        assert await wait_for_exit(second, 5.0) == 1
         second.start()
         await made.ready()
         first.signal(signal.SIGINT)
-        assert await code_of(first, 15.0) == 0
+        assert await wait_for_exit(first, 15.0) == 0
         assert not first.events("majority_awaited")
 
 
 async def test_restarts_fail_no_request(tmp_path: Path) -> None:
-    """Clients keep their connections; all that they meet is a closed port, before they have sent anything."""
+    """Keep-alive clients see no error except a refused connection, before they have sent anything."""
     async with cluster(tmp_path) as made:
         await made.ready()
         async with Writers(made, 6, "w") as writers:
             await writers.first_after(0.0, 30.0)
             for node in made.nodes:
                 node.signal(signal.SIGTERM)
-                assert await code_of(node, 20.0) == 0
+                assert await wait_for_exit(node, 20.0) == 0
                 node.start()
                 await made.ready()
         refused = [text for text in writers.broken if "ClientConnectorError" in text]

@@ -1,4 +1,4 @@
-"""The end of a run: everything healed, every node asked, every promise checked."""
+"""Checks the cluster's guarantees at the end of a chaos run, after all faults have been healed."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from tests.linearizability.operations import Operation
 
 CLOSING_TIMEOUT_S = 90.0
 LATECOMERS_S = 25.0
-"""A write may wait for a leader and then for its commit: seven and ten seconds by default."""
+"""Time allowed for late writes. By default a write waits up to 7 s for a leader and 10 s to commit."""
 _ALARMS = frozenset({"callback_failed", "http_request_failed", "http_request_hit_fatal_error"})
 
 
 async def healthy(cluster: Cluster, timeout_s: float = CLOSING_TIMEOUT_S) -> None:
-    """Wait until every node runs, is ready, and is a voter of one cluster."""
+    """Wait until every node is running, ready and a voter in the same cluster."""
 
     async def all_vote() -> bool:
         leader = await cluster.leader()
@@ -37,14 +37,14 @@ async def healthy(cluster: Cluster, timeout_s: float = CLOSING_TIMEOUT_S) -> Non
 async def digests_equal(
     cluster: Cluster, timeout_s: float = 30.0, *, nobody_else: bool = False
 ) -> dict[str, Any]:
-    """Wait until all nodes give a digest of what they applied, and compare the digests (RC-74).
+    """Wait until all nodes report a digest of their applied state, and compare the digests (RC-74).
 
-    A busy node may be late, and is asked again. Digests that differ are a failure at once.
+    A busy node may respond late and is polled again. Differing digests fail immediately.
 
     Args:
-        cluster: All its nodes run.
-        timeout_s: For all of them to answer.
-        nobody_else: No other address may be listed; else one that a node has left is, and does not answer.
+        cluster: A cluster in which all nodes are running.
+        timeout_s: Time allowed for all nodes to respond.
+        nobody_else: Also require that no unreachable address is listed, such as a node's old one.
     """
     found: list[dict[str, Any]] = []
 
@@ -56,13 +56,13 @@ async def digests_equal(
         complete = len(found) == len(cluster.nodes) and all(pod["digest"] for pod in found)
         return complete and not (nobody_else and len(pods) > len(found))
 
-    await cluster.until(comparable, "all nodes give a digest", timeout_s)
+    await cluster.until(comparable, "all nodes report a digest", timeout_s)
     assert len({pod["digest_index"] for pod in found}) == 1, found
     return {"digest": found[0]["digest"], "index": found[0]["digest_index"]}
 
 
 async def final_reads(cluster: Cluster, load: Workload) -> dict[str, dict[str, Any]]:
-    """Ask each node for everything, linearizably, and note it in the history; return what it had."""
+    """Read all keys linearizably from each node, add the reads to the history, and return them."""
     dumps = {}
     for node in cluster.nodes:
         called = time.monotonic()
@@ -90,7 +90,7 @@ async def _everything(cluster: Cluster, node: Node) -> dict[str, tuple[str, int]
 
 
 def check_ledger(load: Workload, found: dict[str, tuple[str, int]], where: str) -> None:
-    """Every acknowledged write is there; nothing is there that nobody asked for (RC-1)."""
+    """Check that all acknowledged ledger writes are present, and only attempted ones (RC-1)."""
     lost = [key for key in load.ledger if key not in found]
     assert not lost, f"{where}: {len(lost)} acknowledged writes are lost: {lost[:5]}"
     asked = load.ledger | load.in_doubt
@@ -100,10 +100,10 @@ def check_ledger(load: Workload, found: dict[str, tuple[str, int]], where: str) 
 
 
 def check_listings(listings: Sequence[Listing], operations: Sequence[Operation]) -> None:
-    """A list is one moment: no key in it is older than a write that another key in it came after.
+    """Check that each listing is a consistent snapshot.
 
-    The newest ModifyIndex in it is at most the moment's index; so every write up to that index to
-    any of the epoch's keys shows.
+    The snapshot's index is at least the highest ModifyIndex in the listing, so the listing must reflect
+    every write to the epoch's keys up to that index.
     """
     writes_of = written(operations)
     for listing in listings:
@@ -115,7 +115,7 @@ def check_listings(listings: Sequence[Listing], operations: Sequence[Operation])
                 continue
             last = before[-1]
             if last.kind == "set":
-                # A later write, of unknown outcome, may stand in its place; or have deleted it.
+                # A later write with an unknown outcome may have replaced or deleted the key.
                 assert shown is None or shown >= (last.index or 0), (
                     f"a list of index {moment} or later shows {key} at {shown}, but {last}"
                 )
@@ -126,7 +126,7 @@ def check_listings(listings: Sequence[Listing], operations: Sequence[Operation])
 
 
 def check_history(operations: Sequence[Operation]) -> dict[str, Any]:
-    """Linearizable, or the explanation (RC-58)."""
+    """Check that the history is linearizable, and fail with an explanation if not (RC-58)."""
     began = time.monotonic()
     report = check(operations)
     assert report.verdict is Verdict.LINEARIZABLE, f"{report.verdict}: {report.explanation}"
@@ -134,7 +134,7 @@ def check_history(operations: Sequence[Operation]) -> dict[str, Any]:
 
 
 def check_logs(cluster: Cluster) -> None:
-    """No node said that something happened which cannot."""
+    """Check that no node logged an internal error, a broken invariant or a traceback."""
     for node in cluster.nodes:
         for event in node.events():
             assert event["event"] not in _ALARMS, f"{node.name}: {event}"
@@ -154,10 +154,10 @@ def _differences(dumps: Sequence[dict[str, tuple[str, int]]]) -> list[str]:
 
 
 async def judge(cluster: Cluster, load: Workload) -> dict[str, Any]:
-    """Check every promise of a run whose faults are over. Returns the figures to print.
+    """Check all guarantees after the faults have ended, and return statistics to print.
 
     Raises:
-        AssertionError: One is broken.
+        AssertionError: A guarantee was violated.
     """
     await healthy(cluster)
     deadline = time.monotonic() + LATECOMERS_S
@@ -168,12 +168,12 @@ async def judge(cluster: Cluster, load: Workload) -> dict[str, Any]:
         differing = _differences(list(dumps.values()))
         if not differing:
             break
-        # A write that its client has given up may still come between two nodes' answers.
+        # A write whose client timed out may still be applied between the reads of two nodes.
         assert time.monotonic() < deadline, f"the nodes differ: {differing}"
         await asyncio.sleep(1.0)
     figures = await digests_equal(cluster)
     figures |= check_history(load.recorder.operations)
     check_listings(load.listings, load.recorder.operations)
     check_logs(cluster)
-    assert not load.surprises, f"{len(load.surprises)} surprises: {load.surprises[:5]}"
+    assert not load.surprises, f"{len(load.surprises)} unexpected responses: {load.surprises[:5]}"
     return figures

@@ -1,12 +1,13 @@
-"""Clients that write down everything: what they asked, when, and what came of it.
+"""Clients that record every operation with its timing and outcome.
 
-Two kinds of keys. *Shared* keys (``h<epoch>/k<n>``) are written by all clients at once, and are what the
-linearizability checker works on; they are left behind every few seconds for new ones, so that each key's
-history stays short. *Ledger* keys (``w/<client>/<n>``) are written once by one client: an acknowledged one
-that is not there in the end is a lost write, without any theory.
+There are two kinds of keys. *Shared* keys (``h<epoch>/k<n>``) are written by all clients concurrently
+and are the input of the linearizability checker. They are replaced with new ones every few seconds to
+keep each key's history short. *Ledger* keys (``w/<client>/<n>``) are written once by one client, so an
+acknowledged one that is missing at the end is a lost write.
 
-An operation's outcome is what the manual promises (``docs/reference/api.md``): an answer with ``Retry-After``
-has changed nothing, so it is recorded as *failed*, and a value that shows up all the same is a violation.
+Outcomes are classified as documented in ``docs/reference/api.md``. A response with ``Retry-After``
+means that nothing changed, so the operation is recorded as *failed*, and it is a violation if its value
+appears later.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ SHARED_KEYS = 8
 EPOCH_S = 12.0
 """How long a set of shared keys is used."""
 TIMEOUT_S = 3.0
-"""How long a client waits for an answer."""
+"""How long a client waits for a response."""
 _UNKNOWN = b"the outcome of this write is unknown"
 _LARGE_BYTES = 20_000
 
@@ -48,24 +49,24 @@ WEIGHTS = {
 
 @dataclass(frozen=True)
 class Listing:
-    """One whole list of an epoch's keys: the state of one moment."""
+    """A recursive read of an epoch's keys, which must be a consistent snapshot."""
 
     called: float
     returned: float
     epoch: int
     found: dict[str, int]
-    """ModifyIndex of each key that was there."""
+    """ModifyIndex of each key in the response."""
 
 
 @dataclass
 class Workload:
-    """The clients, and what they wrote down."""
+    """A set of concurrent clients and their recorded history."""
 
     cluster: Cluster
     seed: int
     clients: int = 6
     think_s: float = 0.02
-    """Average pause of a client between an answer and its next question."""
+    """A client's average pause between a response and its next request."""
     recorder: Recorder = field(default_factory=Recorder)
     ledger: dict[str, str] = field(default_factory=dict)
     """Value of each acknowledged ledger key."""
@@ -74,30 +75,30 @@ class Workload:
     listings: list[Listing] = field(default_factory=list)
     outcomes: Counter[str] = field(default_factory=Counter)
     surprises: list[str] = field(default_factory=list)
-    """Answers that the manual does not know, and lies: each is a failure."""
+    """Undocumented or incorrect responses. Each one fails the test."""
     refusals: Counter[str] = field(default_factory=Counter)
-    """Texts of refusals."""
+    """Counts of error responses by status and message."""
     acknowledged: list[tuple[float, float]] = field(default_factory=list)
-    """When each acknowledged write was asked for, and when it was answered."""
+    """The request time and the response time of each acknowledged write."""
     epochs: int = 1
     _stop: asyncio.Event = field(default_factory=asyncio.Event)
     _tasks: list[asyncio.Task[None]] = field(default_factory=list)
-    _asked: set[str] = field(default_factory=set)
-    """Every value that anybody ever tried to write."""
+    _attempted_values: set[str] = field(default_factory=set)
+    """Every value that any client tried to write."""
 
     async def __aenter__(self) -> Workload:
         self._tasks = [
             asyncio.create_task(_Client(self, number).run(), name=f"client-{number}")
             for number in range(self.clients)
         ]
-        self._tasks.append(asyncio.create_task(self._turn_epochs(), name="epochs"))
+        self._tasks.append(asyncio.create_task(self._advance_epochs(), name="epochs"))
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.stop()
 
     async def stop(self) -> None:
-        """Let every client finish what it asked; then close the books. Idempotent."""
+        """Wait for requests in flight, then mark pending operations as unknown. Idempotent."""
         self._stop.set()
         tasks, self._tasks = self._tasks, []
         for result in await asyncio.gather(*tasks, return_exceptions=True):
@@ -112,10 +113,10 @@ class Workload:
 
     @property
     def failed(self) -> bool:
-        """A client has ended, which none does by itself."""
+        """Whether a client has exited, which before ``stop`` happens only on an error."""
         return any(task.done() for task in self._tasks)
 
-    async def _turn_epochs(self) -> None:
+    async def _advance_epochs(self) -> None:
         while not self._stop.is_set():
             try:
                 async with asyncio.timeout(EPOCH_S):
@@ -124,7 +125,7 @@ class Workload:
                 self.epochs += 1
 
     async def pause(self, seconds: float) -> None:
-        """Sleep, or less when it is over."""
+        """Sleep for ``seconds`` or until the workload stops."""
         try:
             async with asyncio.timeout(seconds):
                 await self._stop.wait()
@@ -132,10 +133,10 @@ class Workload:
             pass
 
     async def first_after(self, moment: float, timeout_s: float) -> float:
-        """Seconds from ``moment`` to the first acknowledgement of a write asked for after it.
+        """Return the seconds from ``moment`` until a write sent after it is acknowledged.
 
         Raises:
-            AssertionError: None within the time.
+            AssertionError: No such write was acknowledged within the timeout.
         """
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
@@ -146,17 +147,17 @@ class Workload:
         raise AssertionError(f"no write in {timeout_s} s\n{self.cluster.tails()}")
 
     def completed(self) -> int:
-        """Operations with a known outcome other than a refusal."""
+        """Return the number of operations that got a definite, non-error response."""
         return sum(n for what, n in self.outcomes.items() if what.endswith(" ok"))
 
 
 def shared_keys(epoch: int) -> list[str]:
-    """Names of an epoch's keys."""
+    """Return the names of an epoch's shared keys."""
     return [f"h{epoch}/k{number}" for number in range(SHARED_KEYS)]
 
 
 class _Client:
-    """One client: one operation at a time, mostly with one node."""
+    """A client that runs one operation at a time and occasionally switches nodes."""
 
     def __init__(self, load: Workload, number: int) -> None:
         self._load = load
@@ -178,9 +179,9 @@ class _Client:
                 if rng.random() < 0.05:
                     self._node = rng.choice(load.cluster.nodes)
                 kind = rng.choices(kinds, weights)[0]
-                well = await getattr(self, f"_{kind}")()
-                load.outcomes[f"{kind} {'ok' if well else 'not'}"] += 1
-                if not well:
+                succeeded = await getattr(self, f"_{kind}")()
+                load.outcomes[f"{kind} {'ok' if succeeded else 'not'}"] += 1
+                if not succeeded:
                     self._node = rng.choice(load.cluster.nodes)
                     await load.pause(0.05)
                 await load.pause(rng.expovariate(1 / load.think_s))
@@ -188,13 +189,13 @@ class _Client:
             for connection in self._connections.values():
                 connection.close()
 
-    # -- operations: each returns whether it was answered ------------------------------------------
+    # -- operations: each returns whether it got a definite response -------------------------------
 
     async def _read(self) -> bool:
         key = self._key()
         pending = self._call("read", key)
         style = self._rng.choice(("/v1/kv/{}", "/v1/kv/{}?raw", "/v1/kv/{}?consistent", "/kv/{}"))
-        answer = await self._ask("GET", style.format(key), pending)
+        answer = await self._request("GET", style.format(key), pending)
         if answer is None:
             return False
         if answer.status == 404:
@@ -225,7 +226,7 @@ class _Client:
         v1 = self._rng.random() < 0.5
         target = f"{'/v1' if v1 else ''}/kv/{key}" + ("" if cas is None else f"?cas={cas}")
         method = "DELETE" if kind == "delete" else self._rng.choice(("PUT", "PUT", "POST"))
-        answer = await self._ask(method, target, pending, (value or "").encode())
+        answer = await self._request(method, target, pending, (value or "").encode())
         if answer is None:
             return False
         applied = answer.body == b"true" if v1 else answer.status == 200
@@ -241,19 +242,19 @@ class _Client:
         self._sequence += 1
         key, value = f"w/{self._name}/{self._sequence}", self._value()
         called = time.monotonic()
-        answer = await self._ask("PUT", f"/v1/kv/{key}", None, value.encode(), key)
+        answer = await self._request("PUT", f"/v1/kv/{key}", None, value.encode(), key)
         if answer is None:
             return False
         if answer.body != b"true":
-            load.surprises.append(f"{key}: a plain write answered {answer.body!r}")
+            load.surprises.append(f"{key}: a plain write returned {answer.body!r}")
         load.ledger[key] = value
         load.acknowledged.append((called, time.monotonic()))
         return True
 
     async def _list(self) -> bool:
-        """A read of every key of the epoch, at one moment."""
+        """Read all keys of the epoch in one request."""
         epoch, called = self._load.epochs, time.monotonic()
-        answer = await self._ask("GET", f"/v1/kv/h{epoch}/?recurse", None)
+        answer = await self._request("GET", f"/v1/kv/h{epoch}/?recurse", None)
         if answer is None:
             return False
         items = json.loads(answer.body) if answer.status == 200 else []
@@ -271,9 +272,9 @@ class _Client:
         return True
 
     async def _names(self) -> bool:
-        """Which keys there are: says for the others that they are missing."""
+        """List the epoch's key names, and record each absent key as a read of a missing key."""
         epoch, called = self._load.epochs, time.monotonic()
-        answer = await self._ask("GET", f"/kv/h{epoch}/?keys", None)
+        answer = await self._request("GET", f"/kv/h{epoch}/?keys", None)
         if answer is None:
             return False
         names = set(json.loads(answer.body))
@@ -284,21 +285,21 @@ class _Client:
         return True
 
     async def _stale(self) -> bool:
-        """May be old, but is never a value that nobody asked for."""
-        answer = await self._ask("GET", f"/v1/kv/{self._key()}?stale", None)
+        """Do a stale read. The value may be old, but some client must have written it."""
+        answer = await self._request("GET", f"/v1/kv/{self._key()}?stale", None)
         if answer is None:
             return False
         if answer.status == 200:
             value, _ = _value_of(answer, v1=True)
-            if value not in self._load._asked:
+            if value not in self._load._attempted_values:
                 self._load.surprises.append(f"a stale read showed {value!r:.80}")
         return True
 
     async def _delete_all(self) -> bool:
-        """One deletion of everything in the epoch: a deletion of each key, at one index."""
+        """Delete the epoch's keys recursively, and record one delete per key at the same index."""
         epoch = self._load.epochs
         pendings = [self._call("delete", key) for key in shared_keys(epoch)]
-        answer = await self._ask("DELETE", f"/v1/kv/h{epoch}/?recurse", pendings)
+        answer = await self._request("DELETE", f"/v1/kv/h{epoch}/?recurse", pendings)
         if answer is None:
             return False
         now = time.monotonic()
@@ -307,9 +308,9 @@ class _Client:
         self._load.acknowledged.append((pendings[0].called, now))
         return True
 
-    # -- pieces ------------------------------------------------------------------------------------
+    # -- helpers ------------------------------------------------------------------------------------
 
-    async def _ask(
+    async def _request(
         self,
         method: str,
         target: str,
@@ -317,7 +318,7 @@ class _Client:
         body: bytes = b"",
         ledger_key: str = "",
     ) -> Answer | None:
-        """Ask; an answer that is none is noted on ``pending``, and None is returned."""
+        """Send a request. If it fails or times out, record that on ``pending`` and return None."""
         calls = [pending] if isinstance(pending, Pending) else list(pending or ())
         node = self._node
         try:
@@ -328,7 +329,7 @@ class _Client:
                 call.failed()
             return None
         except NoAnswer:
-            self._lost(calls, ledger_key, body)
+            self._record_unknown(calls, ledger_key, body)
             return None
         outcome = _classify(method, target, answer)
         if outcome == "ok":
@@ -343,11 +344,11 @@ class _Client:
                 self._load.surprises.append(
                     f"{method} {target} -> {node.name}: {answer.status} {text[:200]}"
                 )
-            self._lost(calls, ledger_key, body)
+            self._record_unknown(calls, ledger_key, body)
         return None
 
-    def _lost(self, calls: Sequence[Pending], ledger_key: str, body: bytes) -> None:
-        """Nobody knows. The client goes on under another name."""
+    def _record_unknown(self, calls: Sequence[Pending], ledger_key: str, body: bytes) -> None:
+        """Record an unknown outcome. The client continues under a new name, as the call stays open."""
         for call in calls:
             call.unknown()
         if ledger_key:
@@ -389,11 +390,11 @@ class _Client:
         self._sequence += 1
         size = _LARGE_BYTES if self._rng.random() < 0.01 else self._rng.randrange(200)
         value = f"{self._number}-{self._sequence}-" + "x" * size
-        self._load._asked.add(value)
+        self._load._attempted_values.add(value)
         return value
 
     def _condition(self, key: str) -> int:
-        """Mostly what this client saw last; now and then something that cannot hold."""
+        """Return a CAS index: usually the last one seen, and sometimes an outdated one."""
         seen = self._seen.get(key, 0)
         return max(0, seen - 1) if self._rng.random() < 0.15 else seen
 
@@ -407,7 +408,7 @@ def _value_of(answer: Answer, *, v1: bool) -> tuple[str, int]:
 
 
 def _classify(method: str, target: str, answer: Answer) -> str:
-    """``ok``, ``refused`` (certainly without effect), ``unknown``, or ``surprise``."""
+    """Classify a response as ``ok``, ``refused`` (no effect), ``unknown`` or ``surprise``."""
     status = answer.status
     if status == 200:
         return "ok"
@@ -425,12 +426,12 @@ def _classify(method: str, target: str, answer: Answer) -> str:
 
 
 def _unanswered_read(answer: Answer) -> str:
-    """A read has no outcome to be unknown; it just was not answered in time."""
+    """Classify a failed read. A read has no effect, so its outcome is never unknown."""
     return "refused" if answer.status in {500, 503, 504} and answer.body else "surprise"
 
 
 def written(operations: Sequence[Operation]) -> Callable[[str], list[Operation]]:
-    """Effective writes of a key in the order of their indexes."""
+    """Return a function that lists a key's applied writes in index order."""
     per_key: dict[str, list[Operation]] = {}
     for operation in operations:
         if operation.kind != "read" and operation.applied and operation.index is not None:

@@ -1,4 +1,4 @@
-"""Runs commands that people copy from the documentation."""
+"""Runs example commands from the documentation."""
 
 from __future__ import annotations
 

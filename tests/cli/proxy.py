@@ -1,4 +1,4 @@
-"""A reverse proxy that has the API below a path, and a page of its own for everything else."""
+"""A reverse proxy that serves the API under a path prefix, and its own 404 page elsewhere."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ PAGE = b"<html><head><title>404 Not Found</title></head><body>nginx</body></html
 
 @contextmanager
 def proxied(node: str, below: str = "/consul") -> Iterator[str]:
-    """Serve ``node`` below a path; yield the proxy's address without it."""
+    """Proxy ``node`` under the prefix ``below``, and yield the proxy's URL without the prefix."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
         disable_nagle_algorithm = True
 
-        def _pass_on(self) -> None:
+        def _forward(self) -> None:
             length = int(self.headers.get("Content-Length", "0"))
             body = self.rfile.read(length)
             if not self.path.startswith(f"{below}/"):
-                self._answer(404, [("Content-Type", "text/html")], PAGE)
+                self._respond(404, [("Content-Type", "text/html")], PAGE)
                 return
             connection = HTTPConnection(urlsplit(node).netloc, timeout=20)
             try:
                 connection.request(self.command, self.path.removeprefix(below), body)
                 answer = connection.getresponse()
                 content = answer.read()
-                heads = [(n, v) for n, v in answer.getheaders() if n.lower() not in _OWN]
-                self._answer(answer.status, heads, content)
+                heads = [(n, v) for n, v in answer.getheaders() if n.lower() not in _HOP_HEADERS]
+                self._respond(answer.status, heads, content)
             finally:
                 connection.close()
 
-        do_GET = do_PUT = do_DELETE = do_POST = _pass_on
+        do_GET = do_PUT = do_DELETE = do_POST = _forward
 
-        def _answer(self, status: int, heads: list[tuple[str, str]], body: bytes) -> None:
+        def _respond(self, status: int, heads: list[tuple[str, str]], body: bytes) -> None:
             self.send_response_only(status)
             for name, value in (*heads, ("Content-Length", str(len(body)))):
                 self.send_header(name, value)
@@ -46,7 +46,7 @@ def proxied(node: str, below: str = "/consul") -> Iterator[str]:
             self.wfile.write(body)
 
         def log_message(self, *_: object) -> None:
-            """Say nothing."""
+            """Disable request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True
@@ -60,4 +60,4 @@ def proxied(node: str, below: str = "/consul") -> Iterator[str]:
         thread.join()
 
 
-_OWN = frozenset({"content-length", "transfer-encoding", "connection"})
+_HOP_HEADERS = frozenset({"content-length", "transfer-encoding", "connection"})

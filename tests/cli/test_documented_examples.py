@@ -1,4 +1,4 @@
-"""The shell examples in docs/*.md work as they stand, and print what the pages show."""
+"""The shell examples in the manual work as written, and print the output that the pages show."""
 
 from __future__ import annotations
 
@@ -21,37 +21,37 @@ NOT_RUN: Final = {
     "kubectl ": "needs Kubernetes; tests/deployment",
     "--cacert ca.crt": "needs Kubernetes; tests/deployment",
     "s3://": "needs a cloud; tests/cli/test_object_store.py",
-    "consul ": "needs access rules; tests/acl",
-    "/v1/acl/": "needs access rules; tests/acl",
-    "kvnode agent ": "runs until it is ended, and looks for others; tests/cli/commands/test_agent.py",
+    "consul ": "needs ACLs; tests/acl",
+    "/v1/acl/": "needs ACLs; tests/acl",
+    "kvnode agent ": "never exits, and contacts peers; tests/cli/commands/test_agent.py",
     "kvnode lock locks/backup": "needs the user's script; tests/cli/children/test_user_command.py",
     "make -j4": "needs the user's Makefile; tests/cli/children/test_user_command.py",
-    "<node id>": "a part of a command",
+    "<node id>": "contains a placeholder",
     "transfer-leader": "needs three nodes; tests/cli/commands/test_kv_extra.py",
     "dig ": "needs the port for DNS; tests/dns",
-    "kvnode dev ": "takes ports that may be in use; tests/cli/commands/test_dev.py",
+    "kvnode dev ": "binds ports that may be in use; tests/cli/commands/test_dev.py",
     "https://127.0.0.1:8500": "needs that cluster; tests/cli/commands/test_dev.py",
     "localhost:8500/\n": "needs a node with root_key; tests/http",
-    "-N ": "never ends; tests/http",
-    "--watch": "never ends; tests/cli/children/test_user_command.py",
-    "kvnode sync app/": "never ends; tests/cli/children/test_user_command.py",
-    "/upgrade/finalize": "is there for a cluster of two versions; tests/upgrades",
-    "check-session": "needs a key, a lock and their numbers; tests/client/test_holding.py",
+    "-N ": "never exits; tests/http",
+    "--watch": "never exits; tests/cli/children/test_user_command.py",
+    "kvnode sync app/": "never exits; tests/cli/children/test_user_command.py",
+    "/upgrade/finalize": "needs a cluster of two versions; tests/upgrades",
+    "check-session": "needs a key, a lock and their indexes; tests/client/test_holding.py",
 }
-"""What of a command, with a line end behind it, keeps it from being run here, and why."""
+"""Substrings that exclude a command, with the reasons. A newline is appended before matching."""
 OTHER_HOST: Final = re.compile(
     r"localhost:(?!8500\b)|://(?!localhost[:/])|(?<![\w/.-])(?!localhost\b)[\w-]+(\.[\w-]+)*:\d{2,5}\b"
     r"|[\w-]\.(example|com|io|net|org)\b|\b\d+\.\d+\.\d+\.\d+\b"
 )
-"""An address that is not the test's own node: whatever a page may say one day, nobody else is asked."""
+"""Matches any address but the test's node, so that no example ever contacts another host."""
 DIFFERENT: Final = {
     "autopilot/health": "shows a cluster that is not healthy",
     "health/ready": "shows a node that is not ready",
     "cas=12": "the key has another index",
-    "cas=0": "somebody may have set it before",
+    "cas=0": "the key may already exist",
     "as_of=41": "the cluster has other indexes",
 }
-"""Commands that print something else here."""
+"""Substrings of commands whose output differs from the page in this test, with the reasons."""
 
 FILES: Final = {
     "photo.jpg": "x",
@@ -63,7 +63,7 @@ KEYS: Final = ("app/a", "app/b", "app/c", "app/env/a", "app/workers", "live/x", 
 
 
 class Example(NamedTuple):
-    """A command, and the first line of what it prints; empty if that is not shown."""
+    """A command and the first line of its output, which is empty if the page shows none."""
 
     command: str
     shown: str
@@ -85,10 +85,10 @@ def examples(page: str) -> Iterator[Example]:
 
 
 def is_run(command: str) -> bool:
-    """Whether nothing keeps it from being run here."""
+    """Return whether this test can run the command."""
     if any(part in command + "\n" for part in NOT_RUN):
         return False
-    # The names in a certificate are not asked.
+    # ``kvnode tls`` only writes host names into certificates and does not contact them.
     return command.startswith("kvnode tls ") or OTHER_HOST.search(command) is None
 
 
@@ -100,7 +100,7 @@ def is_run(command: str) -> bool:
         "curl localhost:8501/pods",
     ],
 )  # fmt: skip
-def test_nobody_else_is_asked(command: str) -> None:
+def test_commands_that_contact_other_hosts_are_not_run(command: str) -> None:
     assert not is_run(command)
 
 
@@ -113,14 +113,14 @@ def _is_whole(command: str) -> bool:
 
 
 def _pattern(shown: str) -> str:
-    """Match what a page shows: of JSON its kind; else numbers and spaces may be others."""
+    """Return a regex for shown output. Numbers and spacing may vary, and JSON need only match in type."""
     if shown[0] in "[{":
         return re.escape(shown[0]) + ".*"
     return re.sub(r"\d+", r"-?\\d+", re.sub(r"(\\ )+", r"\\s+", re.escape(shown)))
 
 
 def run_page(page: str, address: str, folder: Path) -> list[str]:
-    """Run a page's examples in a folder; return what is wrong."""
+    """Run a page's examples in a directory, and return a description of each failure."""
     for name, content in FILES.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(content)
@@ -136,12 +136,12 @@ def run_page(page: str, address: str, folder: Path) -> list[str]:
         for there, here in ids.items():
             text = text.replace(there, here)
         done = run_example(text, {"KVNODE_HTTP_ADDR": address}, folder)
-        told = done.stdout + done.stderr
-        ids |= dict(zip(_ids(shown), _ids(told), strict=False))
+        output = done.stdout + done.stderr
+        ids |= dict(zip(_ids(shown), _ids(output), strict=False))
         is_free = not shown or any(part in command for part in DIFFERENT)
-        is_shown = is_free or any(map(re.compile(_pattern(shown)).fullmatch, told.splitlines()))
+        is_shown = is_free or any(map(re.compile(_pattern(shown)).fullmatch, output.splitlines()))
         if done.code or not is_shown:
-            wrong.append(f"$ {text}\n{told[:500]}\nand not {shown}")
+            wrong.append(f"$ {text}\n{output[:500]}\nexpected: {shown}")
     return wrong
 
 
@@ -164,11 +164,11 @@ PAGES: Final = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
-def test_its_examples(cluster_of_one: str, page: str, tmp_path: Path) -> None:
+def test_page_examples_work(cluster_of_one: str, page: str, tmp_path: Path) -> None:
     assert run_page(page, cluster_of_one, tmp_path) == []
 
 
-def test_each_reason_is_needed() -> None:
+def test_every_exclusion_matches_an_example() -> None:
     commands = [
         each.command + "\n"
         for page in (ROOT / "docs").rglob("*.md")

@@ -1,4 +1,4 @@
-"""The commands that a new user copies from the README work as they stand."""
+"""The commands in the README work as written."""
 
 from __future__ import annotations
 
@@ -14,30 +14,30 @@ IN_TABLE = re.compile(r"\| `((?:curl|kvnode|echo) [^`]*)` \|")
 COMMANDS = [
     command.replace(r"\|", "|")
     for command in IN_TABLE.findall(README)
-    if not command.startswith("kvnode kv changes")  # it never ends
+    if not command.startswith("kvnode kv changes")  # never exits
 ]
 
 
 def at(address: str, text: str) -> str:
-    """The shared node stands in for all three, and a load of half a second for a long one."""
+    """Point a command at the shared test node, and shorten benchmarks to half a second."""
     text = re.sub(r"(http://)?localhost:850[0-2]", address, text)
     return re.sub(r"(kvnode bench .*)-d \d+", r"\1-d 0.5", text)
 
 
 @pytest.mark.slow
-def test_its_commands(cluster_of_one: str, tmp_path: Path) -> None:
+def test_readme_commands_succeed(cluster_of_one: str, tmp_path: Path) -> None:
     assert len(COMMANDS) > 15
-    told = []
+    outputs = []
     for command in COMMANDS:
         text = at(cluster_of_one, command)
         done = run_example(text, {"KVNODE_HTTP_ADDR": cluster_of_one}, tmp_path)
         assert done.code == 0, (text, done)
         assert '"error"' not in done.stdout
-        told.append(done.stdout.strip())
-    assert {"hello", "postgres"} <= {*told}
+        outputs.append(done.stdout.strip())
+    assert {"hello", "postgres"} <= {*outputs}
 
 
-def test_no_shell_expands_its_addresses() -> None:
+def test_documented_commands_quote_glob_characters() -> None:
     """In zsh, an unquoted word with ? or * that matches no file is an error."""
     documents = [
         Path(__file__).parents[2] / "README.md",

@@ -1,4 +1,4 @@
-"""Three nodes for a whole file of tests, and Consul's own command line."""
+"""Fixtures for a three-node cluster per test module and for the ``consul`` CLI."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.consul_clients.programs import Program, Trio, find_consul
 
 @pytest.fixture(scope="module")
 def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
-    """Shared by the tests of a file: each keeps to a prefix of its own."""
+    """A cluster shared by a module's tests, each of which uses its own key prefix."""
     made = Trio(tmp_path_factory.mktemp("trio"), flags=("--session-ttl-min-s=1",))
     try:
         made.start()
@@ -23,5 +23,5 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
 
 @pytest.fixture
 def consul(trio: Trio, tmp_path: Path) -> Program:
-    """``consul`` against a follower: what it asks has to find the leader."""
+    """The ``consul`` CLI, pointed at a follower so that requests are forwarded to the leader."""
     return Program([find_consul()], trio.followers[0], tmp_path)

@@ -1,6 +1,6 @@
-// npm's `consul` against a node: its kv, session, transaction, watch, status, event and agent calls.
+// Tests the kv, session, transaction, watch, status, event and agent calls of the npm package `consul`.
 // Usage: NODE_PATH=<modules> node node_consul.cjs HOST PORT
-// The package ships without its tests; these are calls equal to its acceptance tests. Prints a line per test.
+// The package ships without its acceptance tests, so these make equivalent calls. Prints one line per test.
 "use strict";
 
 const assert = require("node:assert/strict");
@@ -117,7 +117,7 @@ test("transaction: all or nothing", async () => {
 
 // -- watches
 
-test("watch: a key, from its creation to its end", async () => {
+test("watch: a key, from creation to deletion", async () => {
   const seen = [];
   const errors = [];
   const watch = consul.watch({ method: consul.kv.get, options: { key: "npm/watched", wait: "10s" } });
@@ -141,7 +141,7 @@ test("watch: a key, from its creation to its end", async () => {
   assert.equal(watch.isRunning(), false);
 });
 
-test("watch: a mistake of the client ends it", async () => {
+test("watch: a client error ends the watch", async () => {
   const errors = [];
   const watch = consul.watch({ method: consul.kv.get, options: { key: "npm/x", wait: "10" }, backoffFactor: 1 });
   watch.on("error", (error) => errors.push(error));

@@ -1,4 +1,4 @@
-"""Patroni with a PostgreSQL server on loopback, as processes of an ordinary user."""
+"""Runs Patroni and PostgreSQL on loopback as an unprivileged user."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ import pytest
 import yaml
 
 TTL_S = 20
-"""Patroni's smallest; the session's TTL is half of it."""
+"""The smallest TTL that Patroni allows. The session TTL is half of it."""
 
 
 def find_programs() -> Path:
-    """Return the folder of PostgreSQL's programs; skip the test where anything is missing."""
+    """Return PostgreSQL's bin directory, or skip the test if a dependency is missing."""
     pytest.importorskip("patroni", reason="needs the package patroni[consul]")
     pytest.importorskip("psycopg", reason="needs the package psycopg")
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
     on_path = shutil.which("postgres")
     if on_path is not None:
-        found.append(Path(on_path).resolve())  # perhaps a link, without its companions beside it
+        found.append(Path(on_path).resolve())  # follow a symlink to the other binaries
     complete = [one.parent for one in found if (one.parent / "pg_controldata").exists()]
     if not complete:
-        pytest.skip("there is no PostgreSQL server here (package postgresql)")
+        pytest.skip("needs a PostgreSQL server (package postgresql)")
     if os.getuid() == 0:
         if shutil.which("setpriv") is None:
             pytest.skip("needs setpriv to become another user (package util-linux)")
@@ -44,14 +44,14 @@ def find_programs() -> Path:
 
 
 def own(directory: Path) -> None:
-    """Give a directory to whoever runs the server."""
+    """Make the user who runs the server the owner of a directory."""
     if os.getuid() == 0:
         entry = pwd.getpwnam("postgres")
         os.chown(directory, entry.pw_uid, entry.pw_gid)
 
 
 def as_user(command: list[str]) -> list[str]:
-    """Run as the user postgres when we are root, still able to read the interpreter's files."""
+    """If running as root, wrap a command to run as postgres, with read access to the interpreter."""
     if os.getuid() != 0:
         return command
     return [
@@ -61,12 +61,12 @@ def as_user(command: list[str]) -> list[str]:
 
 
 class Server:
-    """One Patroni with its PostgreSQL."""
+    """A Patroni process and the PostgreSQL server that it manages."""
 
     def __init__(
         self, name: str, directory: Path, programs: Path, consul_url: str, ports: tuple[int, int]
     ) -> None:
-        """``ports``: PostgreSQL's and Patroni's own."""
+        """Write the configuration. ``ports`` holds the PostgreSQL port and Patroni's API port."""
         self.name = name
         self.port, self.api_port = ports
         self.directory = directory
@@ -132,7 +132,7 @@ class Server:
             )  # fmt: skip
 
     def kill(self) -> None:
-        """End Patroni and PostgreSQL as a power cut would."""
+        """Kill Patroni and PostgreSQL with SIGKILL."""
         for process in (self._patroni_pid(), self._postgres_pid()):
             if process is not None:
                 with suppress(ProcessLookupError):
@@ -151,7 +151,7 @@ class Server:
         return None
 
     def wait_until_gone(self, timeout_s: float = 10.0) -> None:
-        """Wait until the port is free: children of a killed postmaster end by themselves."""
+        """Wait until the port is closed. The children of a killed postmaster exit on their own."""
         import socket
 
         deadline = time.monotonic() + timeout_s
@@ -163,7 +163,7 @@ class Server:
         raise AssertionError(f"{self.name} still listens")
 
     async def role(self, session: aiohttp.ClientSession) -> str:
-        """``primary``, ``replica`` with the state behind it, or what is wrong."""
+        """Return ``primary``, ``<role>/<state>``, or the name of the connection error."""
         try:
             async with session.get(f"http://127.0.0.1:{self.api_port}/patroni") as answer:
                 facts = await answer.json()
@@ -179,12 +179,12 @@ class Server:
         )
 
     async def cluster(self, session: aiohttp.ClientSession) -> dict[str, Any]:
-        """What Patroni thinks of the whole."""
+        """Return Patroni's view of the cluster."""
         async with session.get(f"http://127.0.0.1:{self.api_port}/cluster") as answer:
             return dict(await answer.json())
 
     def ask(self, statement: str, arguments: tuple[object, ...] = ()) -> list[tuple[Any, ...]]:
-        """Run one statement."""
+        """Run one SQL statement and return its rows."""
         import psycopg
 
         where = f"host=127.0.0.1 port={self.port} user=postgres dbname=postgres connect_timeout=3"
@@ -205,4 +205,4 @@ def wait_for(condition: Callable[[], bool], what: str, timeout_s: float) -> floa
         if condition():
             return time.monotonic() - began
         time.sleep(0.2)
-    raise AssertionError(f"not within {timeout_s} s: {what}")
+    raise AssertionError(f"timed out after {timeout_s} s waiting for: {what}")

@@ -1,4 +1,4 @@
-"""Where other people's programs are, and three nodes for them to talk to."""
+"""Locates and runs third-party clients, and provides a cluster for them."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ TOOLS = ROOT / ".cache" / "tools"
 
 
 def find_consul() -> str:
-    """Return the ``consul`` executable; skip the test where there is none."""
+    """Return the ``consul`` executable, or skip the test if it is not installed."""
     found = os.environ.get("CONSUL_BIN") or shutil.which("consul")
     cached = ROOT / ".cache" / "consul" / "root" / "usr" / "bin" / "consul"
     if found is None and cached.exists():
         found = str(cached)
     if found is None:
-        pytest.skip("there is no consul here: set CONSUL_BIN, or run benchmarks/get_consul.sh")
+        pytest.skip("consul was not found: set CONSUL_BIN, or run benchmarks/get_consul.sh")
     return found
 
 
 class Trio:
-    """Three nodes, asked synchronously."""
+    """A cluster, of three nodes by default, with synchronous request helpers."""
 
     def __init__(self, directory: Path, count: int = 3, flags: tuple[str, ...] = ()) -> None:
         ports = free_ports(2 * count)
@@ -76,7 +76,7 @@ class Trio:
     def ask(
         self, node: Node, method: str, path: str, body: bytes | None = None
     ) -> tuple[int, bytes]:
-        """One request: status and body."""
+        """Send a request and return the response's status and body."""
         request = urllib.request.Request(node.url + path, data=body, method=method)
         try:
             with urllib.request.urlopen(request, timeout=15) as answer:
@@ -92,7 +92,7 @@ class Trio:
 
     @property
     def leader(self) -> Node:
-        """Who leads now."""
+        """The current leader. Waits for an election if necessary."""
         running = next(node for node in self.nodes if node.is_running)
 
         def found() -> Node | None:
@@ -111,14 +111,14 @@ class Trio:
 
 
 def wait_for(condition: Callable[[], T], what: str, timeout_s: float = 30.0) -> T:
-    """Poll until there is something; return it."""
+    """Poll until ``condition`` returns a true value, and return that value."""
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         found = condition()
         if found:
             return found
         time.sleep(0.05)
-    raise AssertionError(f"not within {timeout_s} s: {what}")
+    raise AssertionError(f"timed out after {timeout_s} s waiting for: {what}")
 
 
 class Program:
@@ -136,7 +136,7 @@ class Program:
     def __call__(
         self, *words: str, stdin: bytes = b"", code: int | None = 0, timeout_s: float = 60.0
     ) -> str:
-        """Run to the end; return what it printed. ``code`` None: any exit code will do."""
+        """Run a command and return its output. Check the exit code unless ``code`` is None."""
         done = subprocess.run(
             [*self._executable, *words], input=stdin, capture_output=True, timeout=timeout_s,
             env=self._environment, cwd=self._directory, check=False,
@@ -146,7 +146,7 @@ class Program:
         return text
 
     def start(self, *words: str, output: Path) -> subprocess.Popen[bytes]:
-        """Run in the background; ``output`` gets everything that it prints."""
+        """Start a command in the background, with stdout and stderr redirected to ``output``."""
         with output.open("wb") as file:
             return subprocess.Popen(
                 [*self._executable, *words], stdin=subprocess.DEVNULL, stdout=file, stderr=file,

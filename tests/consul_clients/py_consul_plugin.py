@@ -1,7 +1,8 @@
-"""Fixtures for py-consul's own tests, in the place of those that start containers.
+"""Fixtures that replace the container-based ones in py-consul's test suite.
 
-Loaded by ``test_py_consul`` into another pytest, so it imports nothing of ours: the word ``tests`` is theirs
-there. The node is started as the suites of Consul's clients start one: ``agent -dev -config-file FILE``.
+``test_py_consul`` loads this plugin into a separate pytest process. There, ``tests`` is py-consul's
+package, so the plugin cannot import kvnode's test helpers. Nodes are started the way Consul client
+suites start them: ``agent -dev -config-file FILE``.
 """
 
 from __future__ import annotations
@@ -29,8 +30,10 @@ PATIENCE_S = 40.0
 
 
 def free_ports(count: int) -> list[int]:
-    """Below Linux's ephemeral ports, which somebody's connection may take before a node does, below those
-    of tests that run beside these, and other ones for each worker.
+    """Return free ports from a range that is specific to this pytest worker.
+
+    The range lies below the ports of other tests and below Linux's ephemeral ports, which an outgoing
+    connection could take before the node binds them.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     ports: list[int] = []
@@ -49,13 +52,13 @@ def no_token() -> None:
 
 
 class Server:
-    """One node, or several, used again by the next test as long as nothing of the last one is left.
+    """One or more nodes, reused by the next test if the previous test's data can be removed.
 
-    Several: the tests talk to one that does not lead.
+    With several nodes, the tests connect to a follower.
     """
 
     def __init__(self, directory: Path, nodes: int, token: str = "") -> None:
-        """``token``: with access rules, and this one for management."""
+        """If ``token`` is given, ACLs are enabled and it is the management token."""
         self._token = token
         self._directory = directory
         self._nodes = nodes
@@ -65,7 +68,7 @@ class Server:
         self.version = ""
 
     def start(self) -> None:
-        """Start new ones, unless there are clean ones."""
+        """Start new nodes, unless the running ones can be cleaned up."""
         alive = self._processes and all(process.poll() is None for process in self._processes)
         if alive and self._clean():
             return
@@ -122,7 +125,7 @@ class Server:
         self._processes = []
 
     def _clean(self) -> bool:
-        """Take away what a test left; False where that is not all."""
+        """Remove the previous test's data, and return whether that succeeded completely."""
         base = f"http://127.0.0.1:{self.port}/v1"
         try:
             requests.delete(f"{base}/kv/?recurse", timeout=5)
@@ -148,13 +151,13 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture
 def consul_instance(server: Server) -> Instance:
-    """What they wait for: a leader."""
+    """A running cluster that has elected a leader."""
     server.start()
     return Instance(None, server.port, server.version)
 
 
 def _wait(ports: list[int]) -> str:
-    """Wait until all know the leader; return it."""
+    """Wait until all nodes agree on the leader, and return its address."""
     deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:
         said = {_leader(port) for port in ports}
@@ -176,7 +179,7 @@ def _leader(port: int) -> str:
 
 @pytest.fixture
 def acl_consul_instance(tmp_path: Path) -> Iterator[tuple[Instance, str]]:
-    """A new node with access rules: each test counts its tokens."""
+    """A new node with ACLs. It is not shared, because the tests count tokens."""
     token = uuid.uuid4().hex
     made = Server(tmp_path, 1, token)
     made.start()

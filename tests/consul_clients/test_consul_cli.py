@@ -1,4 +1,4 @@
-"""Consul's own command line, unmodified, against three nodes."""
+"""Runs the unmodified ``consul`` CLI against three nodes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
 @contextmanager
 def running(program: Program, *words: str, output: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Something in the background, interrupted at the end."""
+    """Run a command in the background, and interrupt it on exit."""
     process = program.start(*words, output=output)
     try:
         yield process
@@ -108,8 +108,8 @@ def test_kv_acquire_and_release(consul: Program, trio: Trio) -> None:
 # -- lock
 
 
-def test_lock_lets_one_in_at_a_time(consul: Program, tmp_path: Path) -> None:
-    """The second starts when the first has ended; the key is gone afterwards."""
+def test_lock_is_mutually_exclusive(consul: Program, tmp_path: Path) -> None:
+    """Each command starts after the previous one has exited, and the lock key is deleted at the end."""
     log = tmp_path / "order"
     script = f"echo in >> {log}; sleep 0.7; echo out >> {log}"
     processes = [
@@ -125,13 +125,13 @@ def test_lock_gives_up_after_its_timeout(consul: Program, tmp_path: Path) -> Non
     with running(consul, "lock", "lock/held", "sleep 60", output=tmp_path / "holder"):
         wait_for(lambda: "lock/held/.lock" in consul("kv", "get", "-keys", "lock/held/"), "held")
         began = time.monotonic()
-        said = consul("lock", "-timeout=1s", "lock/held", "true", code=1)
-        assert "timeout during lock acquisition" in said
+        output_text = consul("lock", "-timeout=1s", "lock/held", "true", code=1)
+        assert "timeout during lock acquisition" in output_text
         assert time.monotonic() - began < 20
 
 
-def test_a_semaphore_lets_two_in(consul: Program, tmp_path: Path) -> None:
-    """``-n 2``: a key for each contender, and one for who may go in."""
+def test_semaphore_admits_two_holders(consul: Program, tmp_path: Path) -> None:
+    """With ``-n=2``, Consul uses one key per contender and one that lists the holders."""
     log = tmp_path / "order"
     script = f"echo in >> {log}; sleep 1; echo out >> {log}"
     processes = [
@@ -160,7 +160,7 @@ def test_lock_survives_a_change_of_leader(consul: Program, trio: Trio, tmp_path:
     assert done.exists()
 
 
-def test_the_child_is_ended_when_the_lock_is_lost(
+def test_child_is_terminated_when_the_lock_is_lost(
     consul: Program, trio: Trio, tmp_path: Path
 ) -> None:
     done = tmp_path / "done"
@@ -201,7 +201,7 @@ def test_kvnode_lock_and_consul_lock_exclude_each_other(consul: Program, tmp_pat
 
 
 def watched(consul: Program, output: Path, *words: str) -> Iterator[str]:
-    """Append each state that a watch hands to its handler; yields what there is so far."""
+    """Run a watch whose handler appends each update to a file, and yield the file's contents."""
     with running(consul, "watch", *words, f"cat >> {output}; echo >> {output}",
                  output=output.with_suffix(".log")):  # fmt: skip
         while True:
@@ -230,11 +230,11 @@ def test_watch_keyprefix(consul: Program, tmp_path: Path) -> None:
 
 
 def test_watch_event(consul: Program, tmp_path: Path) -> None:
-    """Each event is handed over once."""
+    """Each event is delivered once."""
     consul("event", "-name=other", "before")
     out = tmp_path / "seen"
     states = watched(consul, out, "-type=event", "-name=deploy")
-    wait_for(lambda: next(states), "the watch is there")
+    wait_for(lambda: next(states), "the watch has started")
     for payload in ("one", "two"):
         assert re.search(r"Event ID: [0-9a-f-]{36}", consul("event", "-name=deploy", payload))
         code = {"one": "b25l", "two": "dHdv"}[payload]
@@ -266,13 +266,13 @@ def test_members_and_info(consul: Program, trio: Trio) -> None:
     assert "role=consul" in detailed
     assert "kvnode-0.dc1" in consul("members", "-wan")
 
-    def its_state() -> str:
-        """As it says, once that is so: the node may have begun to lead."""
+    def current_info() -> str:
+        """Return ``consul info`` once it shows the node's current role, which may have changed."""
         info = consul("info")
         state = "Leader" if trio.leader is consul.node else "Follower"
         return info if f"state = {state}\n" in info else ""
 
-    info = wait_for(its_state, "its state")
+    info = wait_for(current_info, "the node's current role")
     for line in ("known_datacenters = 1", "server = true", "failed = 0"):
         assert line in info, line
 
@@ -317,14 +317,14 @@ def test_event_reload_and_errors(consul: Program) -> None:
     assert "Keyring is empty" in consul("keyring", "-list", code=1)
 
 
-def test_force_leave_of_the_living_changes_nothing(consul: Program, trio: Trio) -> None:
+def test_force_leave_of_a_live_node_changes_nothing(consul: Program, trio: Trio) -> None:
     consul("force-leave", trio.followers[1].name)
     assert consul("members").count("alive") == 3
 
 
-def test_join_of_a_member_is_no_news(consul: Program, trio: Trio, refusing: str) -> None:
-    said = consul("join", f"127.0.0.1:{trio.nodes[0].peer_port}")
-    assert "Successfully joined cluster by contacting 1 nodes" in said
+def test_join_of_an_existing_member_succeeds(consul: Program, trio: Trio, refusing: str) -> None:
+    output_text = consul("join", f"127.0.0.1:{trio.nodes[0].peer_port}")
+    assert "Successfully joined cluster by contacting 1 nodes" in output_text
     assert "Failed to join" in consul("join", refusing, code=1)
 
 
@@ -361,13 +361,13 @@ def test_snapshot_save_inspect_restore(consul: Program, tmp_path: Path) -> None:
     assert consul("kv", "get", "-recurse", "snap/") == "snap/a:before\n"
 
 
-def test_exec_reaches_every_agent_that_runs_one(consul: Program) -> None:
-    """Nodes do not run commands for others, as Consul's do not by default: it ends with no answer."""
-    said = consul("exec", "-wait=1s", "-wait-repl=1s", "true", code=None, timeout_s=30)
-    assert "0 / 0 node(s) completed / acknowledged" in said
+def test_exec_runs_on_no_node(consul: Program) -> None:
+    """Nodes do not support remote exec, which Consul also disables by default, so none responds."""
+    output_text = consul("exec", "-wait=1s", "-wait-repl=1s", "true", code=None, timeout_s=30)
+    assert "0 / 0 node(s) completed / acknowledged" in output_text
 
 
-# -- a node that is gone
+# -- removing nodes
 
 
 def test_remove_peer_force_leave_and_leave(tmp_path: Path) -> None:
@@ -380,19 +380,19 @@ def test_remove_peer_force_leave_and_leave(tmp_path: Path) -> None:
         ids = {s["Node"]: s["ID"] for s in
                five.json(five.leader, "/v1/operator/raft/configuration")["Servers"]}  # fmt: skip
         first.kill()
-        said = consul("operator", "raft", "remove-peer", f"-id={ids[first.name]}")
-        assert "Removed peer with id" in said
+        output_text = consul("operator", "raft", "remove-peer", f"-id={ids[first.name]}")
+        assert "Removed peer with id" in output_text
         assert first.name not in consul("operator", "raft", "list-peers")
         second.kill()
         wait_for(
-            lambda: re.search(rf"{second.name}\s+\S+\s+failed", consul("members")), "it is noticed"
+            lambda: re.search(rf"{second.name}\s+\S+\s+failed", consul("members")), "a failed node"
         )
 
-        def given_up() -> bool:
+        def is_removed() -> bool:
             consul("force-leave", second.name, code=None)
             return second.name not in consul("operator", "raft", "list-peers")
 
-        wait_for(given_up, "it is gone")
+        wait_for(is_removed, "the node is removed")
         third = next(node for node in five.followers if node is not consul.node)
         leave = Program([find_consul()], third, tmp_path)
         assert "Graceful leave complete" in leave("leave")

@@ -1,4 +1,4 @@
-"""npm's ``consul``, unmodified, against three nodes; the calls are in ``node_consul.cjs``."""
+"""Runs npm's unmodified ``consul`` package against three nodes, using ``node_consul.cjs``."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ CALLS = SCRIPT.read_text().count("\ntest(")
 
 
 @pytest.mark.parametrize("place", ["leader", "follower"])
-def test_its_calls_do_what_they_say(trio: Trio, place: str) -> None:
+def test_node_consul_calls_succeed(trio: Trio, place: str) -> None:
     node = shutil.which("node")
     if node is None:
-        pytest.skip("there is no Node.js here (package nodejs)")
+        pytest.skip("needs Node.js (package nodejs)")
     if not MODULES.is_dir():
-        pytest.skip("npm's consul is not here: run scripts/fetch_clients.py")
+        pytest.skip("npm's consul is not installed: run scripts/fetch_clients.py")
     asked = trio.leader if place == "leader" else trio.followers[0]
     trio.ask(asked, "DELETE", "/v1/kv/npm/?recurse")
     done = subprocess.run(

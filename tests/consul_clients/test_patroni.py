@@ -1,4 +1,4 @@
-"""Patroni, unmodified, with its Consul back end against three nodes: a PostgreSQL pair fails over."""
+"""A PostgreSQL pair fails over, using unmodified Patroni with its Consul backend on three nodes."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from tests.ports import free_ports
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(420)]
 
 FAILOVER_S = 2 * TTL_S + 20
-"""The leader key's session ends after Patroni's TTL; then a loop, an election and a promotion."""
+"""Time for the leader key's session to expire, plus a Patroni loop, an election and a promotion."""
 
 
 @pytest.fixture
 def directory() -> Iterator[Path]:
-    """Not below ``tmp_path``, which only its owner may enter."""
+    """A world-readable directory, because the postgres user cannot enter ``tmp_path``."""
     path = Path(tempfile.mkdtemp(prefix="kvnode-patroni-"))
     path.chmod(0o755)
     yield path
@@ -31,7 +31,7 @@ def directory() -> Iterator[Path]:
 
 
 class Pair:
-    """Two PostgreSQL servers; each Patroni talks to a node of its own."""
+    """Two PostgreSQL servers whose Patroni processes each use a different kvnode node."""
 
     def __init__(self, made: Cluster, directory: Path) -> None:
         programs = find_programs()
@@ -62,7 +62,7 @@ class Pair:
         raise AssertionError(f"{server.name} is {role}, not {wanted}\n{tails}\n{self.made.tails()}")
 
     async def synchronous(self, primary: Server) -> None:
-        """Wait until the standby confirms every commit, so that a failover may lose nothing."""
+        """Wait until the standby is synchronous, so that a failover must not lose any commit."""
         deadline = time.monotonic() + 60
         while time.monotonic() < deadline:
             facts = await primary.cluster(self.made.session)
@@ -74,21 +74,21 @@ class Pair:
 
 
 async def lead(made: Cluster, node: Node) -> None:
-    """Let this node lead."""
+    """Transfer leadership to ``node``."""
 
     async def leads() -> bool:
         for member in await made.members(node):
             if member["Node"] == node.name and not member["Leader"]:
                 route = f"{node.url}/v1/operator/raft/transfer-leader?id={member['ID']}"
                 async with made.session.post(route) as answer:
-                    await answer.read()  # refused while the node lags, say: it is asked again
+                    await answer.read()  # may be rejected while the node lags; it is retried
         return await made.leader() is node
 
     await made.until(leads, f"{node.name} leads")
 
 
 async def test_a_postgres_pair_fails_over(directory: Path) -> None:
-    """First the PostgreSQL leader dies; then the next one together with the node that leads kvnode."""
+    """Kill the PostgreSQL primary, then kill its successor together with the kvnode leader."""
     find_programs()
     async with cluster(directory / "kvnode") as made:
         await made.ready()
@@ -112,21 +112,21 @@ async def fail_over_twice(pair: Pair) -> None:
     leader_key = await made.get(made.nodes[2], "service/pair/leader")
     assert leader_key == first.name
 
-    # The PostgreSQL leader dies.
+    # The PostgreSQL primary fails.
     first.kill()
     took = await pair.until(second, "primary", FAILOVER_S)
     print(f"failed over in {took:.1f} s")
     assert second.ask("select n from kept") == [(1,)]
     second.ask("insert into kept values (2)")
 
-    # It comes back as the replica.
+    # The old primary returns as a replica.
     first.wait_until_gone()
     first.start()
     await pair.until(first, "replica", 90)
     await pair.synchronous(second)
     second.ask("insert into kept values (3)")
 
-    # A machine dies: the PostgreSQL leader, and with it the node that leads kvnode.
+    # A machine fails that hosts both the PostgreSQL primary and the kvnode leader.
     lost = pair.node_of(second)
     await lead(made, lost)
     lost.kill()

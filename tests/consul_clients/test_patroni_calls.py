@@ -1,4 +1,4 @@
-"""What Patroni asks of a store, through its own Consul back end, without a PostgreSQL."""
+"""Calls Patroni's Consul backend directly, without PostgreSQL."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from tests.consul_clients.programs import Trio, wait_for
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
 TTL_S = 20
-"""Patroni's smallest: it asks for sessions of half of it."""
+"""The smallest TTL that Patroni allows. It requests sessions with half of this TTL."""
 
 Connect = Callable[..., Any]
 
 
 @pytest.fixture(scope="module")
 def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
-    """Three nodes that allow no session below 12 s."""
+    """Three nodes with a minimum session TTL of 12 s."""
     made = Trio(tmp_path_factory.mktemp("strict"), flags=("--session-ttl-min-s=12",))
     try:
         made.start()
@@ -34,7 +34,7 @@ def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
 
 @pytest.fixture
 def connect(request: pytest.FixtureRequest) -> Connect:
-    """Make a back end as Patroni does; each test has a cluster of its own name."""
+    """Return a factory for Patroni backends. Each test uses its own Patroni cluster name."""
     pytest.importorskip("patroni", reason="needs the package patroni[consul]")
     from patroni.dcs import get_dcs
 
@@ -56,7 +56,7 @@ def connect(request: pytest.FixtureRequest) -> Connect:
 
 
 def test_the_race_for_the_leader_key_has_one_winner(trio: Trio, connect: Connect) -> None:
-    """Each through a node of its own, at the same moment."""
+    """The contenders race at the same time, each through a different node."""
     stores = [connect(node, f"pg-{n}") for n, node in enumerate(trio.nodes)]
     won: list[str] = []
     start = threading.Barrier(len(stores))
@@ -96,14 +96,14 @@ def test_initialise_configure_and_delete(trio: Trio, connect: Connect) -> None:
     assert other.get_cluster().initialize is None
 
 
-def test_a_watch_ends_when_the_leader_key_changes(trio: Trio, connect: Connect) -> None:
+def test_watch_returns_when_the_leader_key_changes(trio: Trio, connect: Connect) -> None:
     leader, follower = (connect(node, f"pg-{n}") for n, node in enumerate(trio.nodes[:2]))
     leader.touch_member({"state": "running"})
     assert leader.attempt_to_acquire_leader()
     version = follower.get_cluster().leader.version
-    follower.watch(version, 1)  # the first one ends at once, since the TTL was just set
+    follower.watch(version, 1)  # the first watch returns immediately, since the TTL was just set
     began = time.monotonic()
-    assert follower.watch(version, 1.5) is not True  # nothing changed: the time ran out
+    assert follower.watch(version, 1.5) is not True  # nothing changed, so the watch timed out
     assert time.monotonic() - began >= 1.0
     threading.Timer(0.5, lambda: leader.delete_leader(leader.get_cluster().leader)).start()
     began = time.monotonic()
@@ -112,8 +112,8 @@ def test_a_watch_ends_when_the_leader_key_changes(trio: Trio, connect: Connect) 
     assert follower.get_cluster().is_unlocked()
 
 
-def test_the_leader_key_goes_when_its_patroni_is_gone(trio: Trio, connect: Connect) -> None:
-    """After the session's TTL, and not before: nobody renews it any more."""
+def test_leader_key_expires_when_patroni_stops_renewing(trio: Trio, connect: Connect) -> None:
+    """The key is released after the session TTL, and not before."""
     dead, alive = (connect(node, f"pg-{n}") for n, node in enumerate(trio.nodes[:2]))
     dead.touch_member({"state": "running"})
     assert dead.attempt_to_acquire_leader()
@@ -124,8 +124,8 @@ def test_the_leader_key_goes_when_its_patroni_is_gone(trio: Trio, connect: Conne
     assert alive.attempt_to_acquire_leader()
 
 
-def test_it_adapts_to_the_shortest_ttl_allowed(strict: Trio, connect: Connect) -> None:
-    """It recognises the refusal by its text, and reads ``Config.SessionTTLMin`` of ``agent/self``."""
+def test_patroni_adapts_to_the_minimum_session_ttl(strict: Trio, connect: Connect) -> None:
+    """Patroni matches the error message, then reads ``Config.SessionTTLMin`` from ``agent/self``."""
     store = connect(strict.followers[0], "pg-0")
     assert store.touch_member({"state": "running"})
     assert store.attempt_to_acquire_leader()
@@ -133,7 +133,7 @@ def test_it_adapts_to_the_shortest_ttl_allowed(strict: Trio, connect: Connect) -
     assert float(session["TTL"].removesuffix("s")) >= 12
 
 
-def test_it_keeps_its_lock_through_a_change_of_kvnodes_leader(trio: Trio, connect: Connect) -> None:
+def test_patroni_keeps_its_lock_across_a_leadership_transfer(trio: Trio, connect: Connect) -> None:
     store = connect(trio.followers[0], "pg-0")
     store.touch_member({"state": "running"})
     assert store.attempt_to_acquire_leader()

@@ -1,7 +1,7 @@
-"""Applies the logs in a file with whatever kvnode is on the path, and prints what came of each.
+"""Applies the Raft logs in a file with the kvnode on ``PYTHONPATH``, and prints each outcome.
 
-Run by ``test_same_state`` in processes of their own. Entries come as they are in a real log, so that it does
-not matter what a version calls their classes.
+``test_same_state`` runs this script in one process per version. Entries are encoded as in a real log,
+so class names may differ between versions.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from kvnode.store.store import Store
 try:
     from kvnode.store.memory import MemoryEngine
 except ImportError:
-    from tests.store.memory import MemoryEngine  # where it is today
+    from tests.store.memory import MemoryEngine  # its location in the current version
 
 
 def outcome(log: list[bytes | None], batches: Iterable[int]) -> str:
-    """The data's digest, one of all results and one of all rows, and where the history begins."""
+    """Apply a log. Return digests of the state, the results and the rows, and the history floor."""
     engine = MemoryEngine()
     store = Store(engine)
     results = hashlib.sha256()

@@ -1,4 +1,4 @@
-"""Whether a later version still answers what an older one did."""
+"""Compares a newer version's response with the one recorded from an older version."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.upgrades.volumes import Exchange
 
 
 def differences(older: Exchange, newer: Exchange) -> list[str]:
-    """What an older program would miss. Members that are new in an answer are none."""
+    """List the changes that could break an existing client. New response fields are allowed."""
     about = f"{older.method} {older.target}"
     return [
         f"{about}: {what}"
@@ -22,7 +22,7 @@ def differences(older: Exchange, newer: Exchange) -> list[str]:
 
 
 def missing(older: Any, newer: Any, where: str) -> Iterator[str]:
-    """Each place at which ``newer`` does not hold what ``older`` did."""
+    """Yield each place where ``newer`` lacks or changes a value of ``older``."""
     if isinstance(older, dict) and isinstance(newer, dict):
         for name, value in older.items():
             if name in newer:

@@ -1,7 +1,8 @@
-"""Prints what the kvnode on the path declares that programs can be written against, as JSON.
+"""Prints the declared public interface of the kvnode on ``PYTHONPATH`` as JSON.
 
-Run by ``interface`` in a process of its own, with a released version or with today's. The argument is the
-folder with ``kvnode`` and ``helm``. Each promise is one line; what is taken and may be left out has two.
+``interface`` runs this script in a separate process, with a released version or the current one. The
+argument is the directory that contains ``kvnode`` and ``helm``. Each element of the interface is one
+line. An optional parameter has two: "takes" and "without".
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ PUBLIC_MODULES = ("kvnode.client", "kvnode.errors", "kvnode.replicated")
 
 
 def http(tree: Path) -> Iterator[str]:
-    """Routes, methods, parameters, members of bodies and of documented answers."""
+    """Yield the routes, methods, parameters, and fields of request and response bodies."""
     try:
         from kvnode.http.documentation import document
     except ModuleNotFoundError:  # version 0.1.0
@@ -37,7 +38,9 @@ def http(tree: Path) -> Iterator[str]:
             yield name
             for parameter in operation.get("parameters", ()):
                 if parameter["in"] != "path":
-                    yield from _given(name, parameter["name"], parameter.get("required", False))
+                    yield from _parameter_lines(
+                        name, parameter["name"], parameter.get("required", False)
+                    )
             for content in operation.get("requestBody", {}).get("content", {}).values():
                 for member in _members(content.get("schema", {}), api):
                     yield f"{name} body {member}"
@@ -61,17 +64,17 @@ def _members(schema: dict[str, Any], api: dict[str, Any], depth: int = 0) -> Ite
         yield from (f".{name}{deeper}" for deeper in _members(member, api, depth + 1))
 
 
-def _given(whose: str, name: str, required: bool) -> Iterator[str]:
-    yield f"{whose} takes {name}"
+def _parameter_lines(owner: str, name: str, required: bool) -> Iterator[str]:
+    yield f"{owner} takes {name}"
     if not required:
-        yield f"{whose} without {name}"
+        yield f"{owner} without {name}"
 
 
 def commands() -> Iterator[str]:
-    """Words of the command line, their options and arguments."""
+    """Yield the CLI's commands with their options and arguments."""
     from typer.main import get_command
 
-    # Before 0.3.0, the application was in the module that is now the package of commands.
+    # Before 0.3.0, the Typer application was in ``kvnode.cli.commands``, which is now a package.
     app = import_module(
         "kvnode.cli.app" if find_spec("kvnode.cli.app") else "kvnode.cli.commands"
     ).app
@@ -82,12 +85,12 @@ def commands() -> Iterator[str]:
         for parameter in command.params:
             if parameter.param_type_name == "argument":
                 position += 1
-                yield from _given(name, f"argument {position}", parameter.required)
+                yield from _parameter_lines(name, f"argument {position}", parameter.required)
                 continue
             takes_value = not getattr(parameter, "is_flag", False)
             for spelling in (*parameter.opts, *parameter.secondary_opts):
                 shown = f"{spelling} VALUE" if takes_value else spelling
-                yield from _given(name, shown, parameter.required)
+                yield from _parameter_lines(name, shown, parameter.required)
             for choice in getattr(getattr(parameter, "type", None), "choices", ()):
                 yield f"{name} {parameter.opts[0]} may be {getattr(choice, 'value', choice)}"
         for word, part in getattr(command, "commands", {}).items():
@@ -97,7 +100,7 @@ def commands() -> Iterator[str]:
 
 
 def settings() -> Iterator[str]:
-    """Every spelling of every setting, as flag, variable and member of a file."""
+    """Yield each setting with its flags, environment variable, Consul config keys and choices."""
     from kvnode.config.settings import SETTINGS
 
     for setting in SETTINGS.values():
@@ -110,7 +113,7 @@ def settings() -> Iterator[str]:
 
 
 def python() -> Iterator[str]:
-    """The names in the public modules, with their parameters, attributes and base classes."""
+    """Yield the names in the public modules, with their parameters, attributes and base classes."""
     yield "kvnode.__version__"
     for module in (import_module(name) for name in PUBLIC_MODULES if find_spec(name)):
         for name in _public(module):
@@ -118,7 +121,7 @@ def python() -> Iterator[str]:
 
 
 def _public(module: ModuleType) -> list[str]:
-    """Return what it declares, loaded or not, and what is defined in it."""
+    """Return the public names that a module defines or exports, including lazily loaded ones."""
     own = [
         name
         for name, value in vars(module).items()
@@ -135,7 +138,7 @@ def _described(thing: Any, name: str) -> Iterator[str]:
             yield from _signature(thing, name)
         return
     for base in thing.__mro__[1:-1]:
-        if base.__module__ in {"builtins", "kvnode.errors"}:  # others are how it is made
+        if base.__module__ in {"builtins", "kvnode.errors"}:  # other bases are internal
             yield f"{name} is a {base.__name__}"
     yield from _signature(thing, name)
     for cls in thing.__mro__:
@@ -161,13 +164,15 @@ def _signature(function: Any, name: str) -> Iterator[str]:
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             yield f"{name} has {parameter}"
             continue
-        yield from _given(name, f"{parameter.name}=", parameter.default is parameter.empty)
+        yield from _parameter_lines(
+            name, f"{parameter.name}=", parameter.default is parameter.empty
+        )
         if parameter.kind is not parameter.KEYWORD_ONLY:
             yield f"{name} has {parameter.name} at place {position}"
 
 
 def chart(tree: Path) -> Iterator[str]:
-    """Every value of the Helm chart, with the types and words that it may have."""
+    """Yield each value of the Helm chart with its allowed types and choices."""
     schema = json.loads((tree / "helm/kvnode/values.schema.json").read_text())
     values = yaml.safe_load((tree / "helm/kvnode/values.yaml").read_text())
 
@@ -189,7 +194,7 @@ def chart(tree: Path) -> Iterator[str]:
             yield from allowed(part["items"], f"{name}[]")
         for key, inner in part.get("properties", {}).items():
             if "const" in inner:
-                continue  # a name from other charts, which is refused
+                continue  # a name from other charts, which the schema rejects
             yield f"{name}.{key}".lstrip(".")
             yield from allowed(inner, f"{name}.{key}".lstrip("."))
 
@@ -198,7 +203,7 @@ def chart(tree: Path) -> Iterator[str]:
 
 
 def main() -> None:
-    """Print all of it."""
+    """Print all parts of the interface."""
     tree = Path(sys.argv[1])
     found = {
         "http": http(tree),

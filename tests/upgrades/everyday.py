@@ -1,4 +1,4 @@
-"""Clients during an upgrade: one of every kind of write, and one that must never be refused by all nodes."""
+"""Clients that run during an upgrade: one sends every kind of write, and one fails over."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from tests.chaos.lockers import Asker
 from tests.chaos.plain_http import Connection, NeverSent, NoAnswer
 from tests.chaos.processes import Cluster, Node
 
-_ANSWER_S = 20.0
-"""A node without a leader holds a request for 7 s before it says so."""
+_REQUEST_TIMEOUT_S = 20.0
+"""Request timeout. A node without a leader holds a request for 7 s before it returns an error."""
 
 
 class Everything:
-    """Sends whatever 0.1.0 takes, in any order, so that nodes of two versions apply all of it alike."""
+    """Sends every kind of write that 0.1.0 supports in random order, for both versions to apply."""
 
     def __init__(self, made: Cluster, number: int) -> None:
         self._rng = random.Random(f"everything {number}")
@@ -27,7 +27,7 @@ class Everything:
         self.answered: Counter[str] = Counter()
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Until told to stop."""
+        """Send requests until ``stop`` is set."""
         while not stop.is_set():
             what, method, target, body = self._next()
             answer = await self._ask.try_once(method, target, body)
@@ -88,7 +88,7 @@ class Everything:
 
 
 class Insistent:
-    """Asks the nodes one after the other until one answers, as a client with all their addresses does."""
+    """Tries each node in turn until one succeeds, like a client that is given all addresses."""
 
     def __init__(self, made: Cluster) -> None:
         self._made = made
@@ -98,7 +98,7 @@ class Insistent:
         self.slowest_s = 0.0
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Write and read in turn until told to stop."""
+        """Alternately write and read a key until ``stop`` is set."""
         while not stop.is_set():
             self.answered += 1
             began = time.monotonic()
@@ -117,7 +117,9 @@ class Insistent:
         first = self.answered % len(self._made.nodes)
         for node in [*self._made.nodes[first:], *self._made.nodes[:first]]:
             try:
-                answer = await self._to(node).request(method, target, body, timeout_s=_ANSWER_S)
+                answer = await self._connection_to(node).request(
+                    method, target, body, timeout_s=_REQUEST_TIMEOUT_S
+                )
             except (NeverSent, NoAnswer) as error:
                 reasons.append(f"{node.name}: {error!r}")
                 continue
@@ -127,7 +129,7 @@ class Insistent:
         self.refused_by_all.append(f"{method} {target}: {reasons}")
         return None
 
-    def _to(self, node: Node) -> Connection:
+    def _connection_to(self, node: Node) -> Connection:
         if node.name not in self._connections:
             made = Connection(self._made.socket, node.host, node.http_port)
             self._connections[node.name] = made

@@ -1,11 +1,11 @@
-"""Everything that programs can be written against, as lists of lines in ``interface/``, which only grow.
+"""Records kvnode's public interface as lists of lines in ``interface/``. Lines are never removed.
 
-``python -m tests.upgrades.interface`` adds what is new in today's kvnode (``make docs`` does it, too); with
-a released version as its argument, what that one had. ``test_interface.py`` fails while a line is not true
-any more, or is missing.
+``python -m tests.upgrades.interface``, which ``make docs`` also runs, adds the new lines of the current
+version. With a released version as its argument, it adds the lines of that version.
+``test_interface.py`` fails if a line no longer holds or has not been recorded.
 
-What is declared comes from the source (``declared``). The rest comes from real nodes on a volume that a
-released version wrote: members of JSON answers, metrics with their labels, exit codes of commands.
+The declared interface is read from the source (``declared``). JSON response fields, metrics with their
+labels, and exit codes are observed on real nodes that run on a volume of a released version.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ GETS: Final = (
     "/v1/coordinate/nodes",
     "/pods?format=json",
 )
-"""Beside what is asked of every volume."""
+"""Requests to send in addition to those recorded with the volume."""
 
 COMMANDS: Final = (
     "version",
@@ -89,7 +89,7 @@ COMMANDS: Final = (
     "tls ca create",
     "tls no-such-command",
 )
-"""In this order, with one cluster."""
+"""Commands whose exit codes are recorded. They run in this order against one cluster."""
 
 _RUN_EACH: Final = """
 import json, os, signal, sys
@@ -109,7 +109,7 @@ for line in json.loads(sys.argv[1]):
 
 
 def declared(version: str = "") -> dict[str, list[str]]:
-    """What a released version, or today's, says of itself."""
+    """Return the declared interface of a released version, or by default of the current one."""
     tree = released.tree(version) if version else released.ROOT
     program = Path(__file__).with_name("declared.py")
     answer = subprocess.run(
@@ -125,9 +125,10 @@ def _environment(version: str) -> dict[str, str]:
 
 
 async def seen(version: str = "", commands: str | None = None) -> dict[str, list[str]]:
-    """What the nodes and commands of a released version, or of today's, show to programs.
+    """Return the response fields, metrics and exit codes observed on a running cluster.
 
-    ``commands`` is the version of the command line, where it is another one.
+    The nodes run ``version``, by default the current one. ``commands`` selects a different version for
+    the CLI.
     """
     record = Record.load(VOLUME)
     answers: set[str] = set()
@@ -142,7 +143,7 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
             exits = await asyncio.to_thread(_exits, leader.url, Path(folder), chosen)
             asked = [each.target for each in record.exchanges if each.method == "GET"]
             for target in (*asked, *GETS):
-                answers.update(await _answered(made, target))
+                answers.update(await _response_fields(made, target))
             metrics.update(await _metrics(made))
     return {"answers": sorted(answers), "metrics": sorted(metrics), "exits": exits}
 
@@ -155,8 +156,8 @@ def _exits(url: str, folder: Path, version: str) -> list[str]:
     return sorted(set(answer.stdout.decode().splitlines()))
 
 
-async def _answered(made: Cluster, target: str) -> set[str]:
-    """Members of a JSON answer, on whichever node: ``GET /v1/event/list [].ID str``."""
+async def _response_fields(made: Cluster, target: str) -> set[str]:
+    """Return the JSON response fields seen on any node, such as ``GET /v1/event/list [].ID str``."""
     found = set()
     for node in made.nodes:
         async with made.session.get(node.url + target) as answer:
@@ -179,7 +180,7 @@ def _members(value: Any) -> Iterator[str]:
 
 
 async def _metrics(made: Cluster) -> set[str]:
-    """Names with their kinds, and labels."""
+    """Return the names, types and labels of all metrics."""
     found = set()
     for node in made.nodes:
         async with made.session.get(f"{node.url}/metrics") as answer:
@@ -194,13 +195,13 @@ async def _metrics(made: Cluster) -> set[str]:
 
 
 def kept(part: str) -> list[str]:
-    """The lines of one list."""
+    """Return the recorded lines of one part of the interface."""
     path = FOLDER / f"{part}.txt"
     return path.read_text().splitlines() if path.exists() else []
 
 
 def add(found: Mapping[str, list[str]]) -> None:
-    """Write in what is new; nothing is ever taken away."""
+    """Add new lines to the recorded lists, keeping all existing ones."""
     FOLDER.mkdir(exist_ok=True)
     for part, lines in found.items():
         before = set(kept(part))

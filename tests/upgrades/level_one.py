@@ -17,7 +17,7 @@ ACL_FLAGS: Final = (
     f"--acl-initial-management={MANAGEMENT}",
     f"--acl-default-token={MANAGEMENT}",
 )
-"""Requests without a token have every right, so that clients that know no tokens work unchanged."""
+"""Anonymous requests get the management token, so that clients without tokens work unchanged."""
 TENANT_RULES: Final = """
 key_prefix "app/" { policy = "write" }
 key "app/empty" { policy = "deny" }

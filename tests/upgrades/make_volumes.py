@@ -1,7 +1,7 @@
-"""Write the volumes of a released version: ``python -m tests.upgrades.make_volumes [VERSION]``.
+"""Creates the test volumes of a released version: ``python -m tests.upgrades.make_volumes [VERSION]``.
 
-Real nodes of that version are filled, ended, and archived with what they answered. Volumes that are there
-stay as they are; a release adds its own.
+The script writes data to real nodes of that version, stops them, and archives their data directories
+together with their responses. It never changes an existing volume.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ AUTHORS = {"0.1.0": Author, "0.2.0": LevelOneAuthor}
 async def make(
     version: str, kind: str, count: int = 1, flags: Sequence[str] = (), *, end: int = signal.SIGKILL
 ) -> None:
-    """One volume, or those of a whole cluster, where one node has got a snapshot."""
+    """Create the volume of one node, or those of a cluster in which one node installed a snapshot."""
     name = f"{version}-{kind}"
     if name in names():
-        print(f"{name} is there")
+        print(f"{name} already exists")
         return
     record = Record(
         version,
@@ -52,7 +52,9 @@ async def make(
                 await made.until(lambda: _logged(leader, "log_compacted"), "the log is compacted")
             for node in absent:
                 node.start()
-                await made.until(lambda node=node: _logged(node, "snapshot_loaded"), "a snapshot")
+                await made.until(
+                    lambda node=node: _logged(node, "snapshot_loaded"), "it has a snapshot"
+                )
             await made.ready()
             record.exchanges = author.exchanges
             for node in made.nodes:
@@ -61,15 +63,15 @@ async def make(
                 assert node.process is not None
                 node.process.wait(60)
         if kind == "power-cut":
-            lose_what_is_not_synced(made.nodes[0])
+            discard_unsynced_data(made.nodes[0])
         archive(made.nodes, name)
-    await keep_what_lasts(name, record)
+    await drop_unstable_headers(name, record)
     record.save(name)
     print(f"{name}: {(FOLDER / f'{name}.tar.xz').stat().st_size} bytes")
 
 
-async def keep_what_lasts(name: str, record: Record) -> None:
-    """An index that rises when the same version starts again, at another address, is no promise."""
+async def drop_unstable_headers(name: str, record: Record) -> None:
+    """Drop recorded headers that change even when the same version restarts at another address."""
     with tempfile.TemporaryDirectory() as folder:
         unpack(name, Path(folder))
         nodes = nodes_on(Path(folder), record, released.environment(record.version))
@@ -80,13 +82,13 @@ async def keep_what_lasts(name: str, record: Record) -> None:
                 again = await ask(made, exchange)
                 for header in list(exchange.headers):
                     if exchange.headers[header] != again.headers.get(header):
-                        print(f"{name}: {exchange.target}: {header} does not last")
+                        print(f"{name}: {exchange.target}: {header} is not stable")
                         del exchange.headers[header]
                 assert not differences(exchange, again), differences(exchange, again)
 
 
 async def make_snapshot(version: str) -> None:
-    """An archive as ``GET /v1/snapshot`` gives it, and what it must bring back."""
+    """Save an archive from ``GET /v1/snapshot`` and the responses expected after a restore."""
     name = f"{version}-snapshot"
     if name in names():
         return
@@ -104,7 +106,7 @@ async def make_snapshot(version: str) -> None:
             record.exchanges = [
                 exchange for exchange in author.exchanges if exchange.target in author.archived
             ]
-            for exchange in record.exchanges:  # a restore has an index of its own
+            for exchange in record.exchanges:  # a restore changes the indexes
                 for header in [name for name in exchange.headers if name.endswith("Index")]:
                     del exchange.headers[header]
             record.save(name)
@@ -114,14 +116,14 @@ async def _logged(node: Node, event: str) -> bool:
     return bool(node.events(event))
 
 
-def lose_what_is_not_synced(node: Node) -> None:
-    """The state engine does not sync its own log: the whole Raft log is applied once more."""
+def discard_unsynced_data(node: Node) -> None:
+    """Empty the storage engine's unsynced write-ahead log, so that the Raft log is replayed."""
     (journal,) = node.data.glob("state/*/*.log")
     journal.write_bytes(b"")
 
 
 def archive(nodes: Sequence[Node], name: str) -> None:
-    """The data directories, without owners and what RocksDB told about this machine."""
+    """Archive the data directories without file owners and RocksDB's host-specific info logs."""
 
     def plain(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
         if Path(member.name).name.startswith("LOG"):

@@ -1,4 +1,4 @@
-"""Released versions of kvnode, run beside today's by the same interpreter."""
+"""Runs released versions of kvnode alongside the current one, with the same interpreter."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _UNPACKED: Final = ROOT / ".cache" / "releases"
 
 
 def versions() -> list[str]:
-    """Every release that is kept, the oldest first."""
+    """Return the archived releases, oldest first."""
     found = [line.split()[1] for line in (_ARCHIVES / "SHA256SUMS").read_text().splitlines()]
     names = [name.removeprefix("kvnode-").removesuffix(".tar.xz") for name in found]
     return sorted(names, key=lambda version: [int(part) for part in version.split(".")])
@@ -33,7 +33,7 @@ def extract(archive: Path, target: Path) -> None:
 
 @cache
 def tree(version: str = FIRST) -> Path:
-    """Where a release lies unpacked: the folders ``kvnode`` and ``helm`` of its source."""
+    """Unpack a release if necessary. Return the directory with its ``kvnode`` and ``helm``."""
     archive = _ARCHIVES / f"kvnode-{version}.tar.xz"
     digest = hashlib.sha256(archive.read_bytes()).hexdigest()
     assert f"{digest}  {archive.name}" in (_ARCHIVES / "SHA256SUMS").read_text().splitlines()
@@ -44,17 +44,17 @@ def tree(version: str = FIRST) -> Path:
         extract(archive, beside)
         try:
             beside.rename(place)
-        except OSError:  # another test was quicker
+        except OSError:  # another test unpacked it first
             shutil.rmtree(beside)
     return place
 
 
 def environment(version: str = FIRST) -> dict[str, str]:
-    """What makes ``python -m kvnode`` that release, wherever it is started."""
+    """Return the variables that make ``python -m kvnode`` run a release from any directory."""
     return {"PYTHONPATH": str(tree(version)), "PYTHONSAFEPATH": "1"}
 
 
 def ambient(version: str = FIRST) -> dict[str, str]:
-    """The same within this process's own environment, for ``subprocess``."""
+    """Return a complete environment for running a release with ``subprocess``."""
     mine = {name: value for name, value in os.environ.items() if not name.startswith("KVNODE_")}
     return mine | environment(version)

@@ -1,4 +1,4 @@
-"""``helm upgrade`` from the chart of each release gives what Kubernetes takes, and loses nothing."""
+"""``helm upgrade`` from each released chart changes no immutable field and deletes no object."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ SETS = [
     name if name in QUICK else pytest.param(name, marks=pytest.mark.slow)
     for name in sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
 ]
-"""Each needs up to three runs of helm."""
-FIXED = {
+"""Names of the values files. Each needs up to three runs of helm."""
+IMMUTABLE_FIELDS = {
     "StatefulSet": ("serviceName", "podManagementPolicy", "selector", "volumeClaimTemplates"),
     "Deployment": ("selector",),
     "Job": ("selector", "template"),
     "PersistentVolumeClaim": ("accessModes", "storageClassName"),
     "Service": ("clusterIP",),
 }
-"""What Kubernetes lets nobody change once the object is there."""
+"""Fields that Kubernetes does not allow to change after an object is created."""
 
 
 @functools.cache
 def rendered(helm: str, chart: Path, name: str) -> list[Object] | str:
-    """The objects of a set of values, or why there are none."""
+    """Render a chart with a values file. Return the objects, or helm's error message."""
     values = (HERE / "values" / f"{name}.yaml").read_text()
     apis = [word for crd in CRDS for word in ("--api-versions", crd)]
     done = run(
@@ -45,7 +45,7 @@ def rendered(helm: str, chart: Path, name: str) -> list[Object] | str:
 
 @pytest.fixture(scope="module")
 def reused(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Today's chart with a release's defaults, as ``--reuse-values`` has it: whatever is new is missing."""
+    """Return the current chart with each release's defaults, as ``--reuse-values`` renders it."""
     charts = {}
     for version in released.versions():
         place = tmp_path_factory.mktemp(f"from-{version}") / "kvnode"
@@ -55,12 +55,12 @@ def reused(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     return charts
 
 
-def refused(before: list[Object], after: list[Object]) -> Iterator[str]:
-    """What Kubernetes, or whoever depends on an object, would not stand."""
+def breaking_changes(before: list[Object], after: list[Object]) -> Iterator[str]:
+    """Yield each changed immutable field and each deleted object."""
     now = {(found["kind"], found["metadata"]["name"]): found for found in after}
     for found in before:
         if "helm.sh/hook" in found["metadata"].get("annotations", {}):
-            continue  # made anew by each upgrade
+            continue  # recreated by each upgrade
         kind, name = found["kind"], found["metadata"]["name"]
         other = now.get((kind, name))
         if other is None and kind == "Job":
@@ -70,7 +70,7 @@ def refused(before: list[Object], after: list[Object]) -> Iterator[str]:
             continue
         parts: list[tuple[Any, Any, str]] = [
             (found.get("spec", {}).get(part), other.get("spec", {}).get(part), part)
-            for part in FIXED.get(kind, ())
+            for part in IMMUTABLE_FIELDS.get(kind, ())
         ]
         parts.append((found.get("roleRef"), other.get("roleRef"), "roleRef"))
         yield from (
@@ -85,35 +85,35 @@ def refused(before: list[Object], after: list[Object]) -> Iterator[str]:
 def test_a_release_of_an_older_chart_can_be_upgraded(
     version: str, name: str, helm: str, reused: dict[str, Path]
 ) -> None:
-    """With ``--reset-then-reuse-values``, and with ``--reuse-values``."""
+    """Covers both ``--reset-then-reuse-values`` and ``--reuse-values``."""
     before = rendered(helm, released.tree(version) / "helm/kvnode", name)
     if isinstance(before, str):
-        pytest.skip(f"{version} had no such values")
+        pytest.skip(f"{version} does not support these values")
     for chart in (CHART, reused[version]):
         after = rendered(helm, chart, name)
         assert not isinstance(after, str), after
-        assert not list(refused(before, after))
+        assert not list(breaking_changes(before, after))
 
 
 @pytest.mark.parametrize("name", SETS)
 @pytest.mark.parametrize("version", released.versions())
-def test_an_older_chart_runs_todays_image(version: str, name: str, tmp_path: Path) -> None:
-    """Only the tag is changed: today's agent takes every argument and setting."""
+def test_older_chart_runs_the_current_image(version: str, name: str, tmp_path: Path) -> None:
+    """If only the image tag changes, the current agent accepts every argument and setting."""
     before = rendered("helm-4", released.tree(version) / "helm/kvnode", name)
     if isinstance(before, str):
-        pytest.skip(f"{version} had no such values")
+        pytest.skip(f"{version} does not support these values")
     stateful = voters(before)
     pod = f"{stateful['metadata']['name']}-0"
     assert agent_config(before, stateful, pod, tmp_path).node_name == pod
 
 
-def test_what_kubernetes_refuses_is_found() -> None:
+def test_breaking_changes_are_detected() -> None:
     before = rendered("helm-4", CHART, "default")
     assert isinstance(before, list)
     after = copy.deepcopy(before)
     voters(after)["spec"]["selector"]["matchLabels"]["more"] = "labels"
     after.remove(the(after, "Service", "kvnode"))
-    assert sorted(what.partition(":")[0] for what in refused(before, after)) == [
+    assert sorted(what.partition(":")[0] for what in breaking_changes(before, after)) == [
         "Service kvnode is gone",
         "StatefulSet kvnode",
     ]

@@ -1,4 +1,4 @@
-"""Checks with members that version 0.1.0 does not know: refused while it is there, and harmless to it."""
+"""Health check fields that 0.1.0 does not support are rejected while a 0.1.0 node is a member."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from tests.upgrades import released
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
 
-LOOK = {"HTTP": "http://127.0.0.1:1/", "Interval": "1h"}
+HTTP_CHECK = {"HTTP": "http://127.0.0.1:1/", "Interval": "1h"}
 
 
 async def register(made: Cluster, node: Node, name: str, **members: Any) -> tuple[int, str]:
     url = f"{node.url}/v1/agent/check/register"
-    async with made.session.put(url, json={"Name": name, **LOOK, **members}) as answer:
+    async with made.session.put(url, json={"Name": name, **HTTP_CHECK, **members}) as answer:
         return answer.status, await answer.text()
 
 
@@ -29,13 +29,13 @@ async def replace(made: Cluster, node: Node) -> None:
     await made.ready()
 
 
-async def test_thresholds_wait_for_the_last_member(tmp_path: Path) -> None:
+async def test_check_thresholds_require_all_members_to_be_upgraded(tmp_path: Path) -> None:
     async with cluster(tmp_path, environment=released.environment()) as made:
         await made.ready()
         old, *others = made.nodes
         for node in others:
             await replace(made, node)
-        for node in others:  # one of them may lead, or hand it on to the old one
+        for node in others:  # each may be the leader or may forward to the old node
             status, text = await register(made, node, "many", FailuresBeforeCritical=3)
             assert status == 400, text
             assert "kvnode-0 runs kvnode 0.1.0" in text
@@ -44,7 +44,7 @@ async def test_thresholds_wait_for_the_last_member(tmp_path: Path) -> None:
             assert sum(check["CheckID"] == "one" for check in await answer.json()) == len(others)
         await replace(made, old)
 
-        async def is_taken() -> bool:
+        async def is_accepted() -> bool:
             return (await register(made, old, "many", FailuresBeforeCritical=3))[0] == 200
 
-        await made.until(is_taken, "thresholds are taken")
+        await made.until(is_accepted, "thresholds are accepted")

@@ -1,4 +1,4 @@
-"""A program that was written against any earlier kvnode works with today's."""
+"""An application written against any earlier version of kvnode works with the current one."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PARTS = ("http", "commands", "settings", "python", "chart")
 
 
 def broken(part: str, now: list[str]) -> list[str]:
-    """What programs miss: lines that are true no more, and what they would have to give from now on."""
+    """List breaking changes: lines that no longer hold, and new required parameters."""
     before, after = set(kept(part)), set(now)
     gone = [f"gone: {line}" for line in kept(part) if line not in after]
     demanded = [
@@ -29,7 +29,7 @@ def broken(part: str, now: list[str]) -> list[str]:
 
 
 def check(found: dict[str, list[str]]) -> None:
-    """Nothing that was there is missing, and nothing new is left out of the lists."""
+    """Check that nothing breaks the recorded interface and that all additions are recorded."""
     for part, lines in found.items():
         trouble = broken(part, lines)
         assert not trouble, (
@@ -40,40 +40,39 @@ def check(found: dict[str, list[str]]) -> None:
         for part, lines in found.items()
         for line in sorted(set(lines) - set(kept(part)))
     ]
-    assert not new, "`make docs` writes down what is new:\n" + "\n".join(new[:50])
+    assert not new, "run `make docs` to record these additions:\n" + "\n".join(new[:50])
 
 
-def test_what_is_declared_is_as_before_or_more() -> None:
-    """Routes, commands, settings, Python names, chart values."""
+def test_declared_interface_is_backward_compatible() -> None:
+    """Covers routes, commands, settings, Python names and chart values."""
     found = declared()
     assert set(found) == set(PARTS)
     check(found)
 
 
-def test_modules_that_came_with_the_client_still_do() -> None:
+def test_importing_the_client_also_imports_results_and_errors() -> None:
     program = "import kvnode.client; kvnode.client.results.KVPair, kvnode.errors.KvnodeError"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
 @pytest.mark.slow
-async def test_what_nodes_and_commands_show_is_as_before_or_more() -> None:
-    """Members of answers, metrics, exit codes."""
+async def test_observed_interface_is_backward_compatible() -> None:
+    """Covers response fields, metrics and exit codes."""
     check(await seen())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", released.versions())
 @pytest.mark.parametrize("older", ["nodes", "commands"])
-async def test_nodes_and_commands_need_not_be_of_one_version(version: str, older: str) -> None:
-    """Nobody has to upgrade the machines from which a cluster is asked at the same moment."""
+async def test_cli_and_nodes_of_different_versions_work_together(version: str, older: str) -> None:
+    """The CLI does not have to be upgraded at the same time as the cluster."""
     nodes, commands = (version, "") if older == "nodes" else ("", version)
     assert not broken("exits", (await seen(nodes, commands))["exits"])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", released.versions())
-def test_the_lists_have_all_that_a_release_had(version: str) -> None:
-    """They only grow."""
+def test_recorded_interface_includes_every_release(version: str) -> None:
     for part, lines in declared(version).items():
         missing = set(lines) - set(kept(part))
         assert not missing, (part, sorted(missing)[:20])
@@ -89,7 +88,7 @@ def test_the_lists_have_all_that_a_release_had(version: str) -> None:
         (["f", "f takes a=", "f without a=", "g", "g takes a="], []),
     ],
 )
-def test_what_counts_as_broken(
+def test_removals_and_new_required_parameters_are_breaking(
     now: list[str], trouble: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(

@@ -1,4 +1,4 @@
-"""When does a cluster of two versions begin to use the newer one, and what becomes of an older node then?"""
+"""The feature level rises only after all nodes are upgraded, and older nodes are then rejected."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def upgrade(made: Cluster, node: Node) -> dict[str, Any]:
 
 
 async def replace(made: Cluster, node: Node) -> None:
-    """Today's version, which waits for an operator."""
+    """Restart a node with the current version and automatic finalization disabled."""
     assert node.stop() == 0, made.tails()
     node.environment = {}
     node.flags.append("--finalize-after-s=0")
@@ -59,7 +59,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
                 found = await upgrade(made, node)
                 return "is unreachable" not in found["waiting_for"]
 
-            await made.until(is_seen, "everybody has introduced itself")
+            await made.until(is_seen, "all members have reported their version")
             found = await upgrade(made, node)
             assert (found["level"], found["next_level"]) == (old_level, LEVEL)
             assert too_old in found["waiting_for"]
@@ -67,7 +67,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
             assert status == 409, text
             assert too_old in text
         await replace(made, first)
-        assert (await upgrade(made, first))["level"] == old_level, "it was to wait for an operator"
+        assert (await upgrade(made, first))["level"] == old_level, "finalized automatically"
 
         async def is_final() -> bool:
             return (await ask(made, first, "POST", "/upgrade/finalize"))[0] == 200
@@ -78,7 +78,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
             marks = [json.loads((node.data / "identity.json").read_text()) for node in made.nodes]
             return all(mark["identity"]["level"] == LEVEL for mark in marks)
 
-        await made.until(all_use_it, "every data directory says so")
+        await made.until(all_use_it, "every data directory has the new level")
 
         await made.write(first, "after", "v")
         assert first.stop() == 0
@@ -92,21 +92,21 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
         assert REJECTIONS[version] in said["error"]
         assert (first.data / "identity.json").read_bytes() == before
 
-        # On an empty volume it is told by the others, and waits.
+        # With an empty volume, the old node keeps running but its join request is rejected.
         (first.directory / "data").rename(first.directory / "kept")
         first.start()
 
-        async def is_told() -> bool:
+        async def is_rejected() -> bool:
             _, text = await ask(made, first, "GET", "/health/ready")
             return f"rejected the join request: {too_old}" in text
 
-        async def is_told_or_starting() -> bool:
+        async def is_up_and_rejected() -> bool:
             try:
-                return await is_told()
+                return await is_rejected()
             except OSError:
                 return False
 
-        await made.until(is_told_or_starting, "the old node says why it is not let in")
+        await made.until(is_up_and_rejected, "the old node reports why it cannot join")
         assert len(await made.members(others[0])) == 3
         first.kill()
 

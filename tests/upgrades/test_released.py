@@ -1,4 +1,4 @@
-"""The kept releases are what they say."""
+"""The archived releases run, report their own version, and read current snapshot archives."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from tests.upgrades.released import ambient, tree, versions
 
 
 @pytest.mark.parametrize("version", versions())
-def test_a_kept_release_runs_as_itself(version: str) -> None:
-    """Also where today's package lies in the working folder, and is installed."""
+def test_archived_release_reports_its_version(version: str) -> None:
+    """The release is used even if the current package is installed and in the working directory."""
     asked = "import kvnode; print(kvnode.__version__, kvnode.__file__)"
     found = subprocess.run(
         [sys.executable, "-c", asked],
@@ -47,8 +47,8 @@ print(found.keys, found.sessions, dict(found.skipped))
 
 
 @pytest.mark.parametrize("version", versions())
-def test_a_kept_release_reads_archives_of_today(version: str) -> None:
-    """What it does not know is skipped."""
+def test_archived_release_reads_current_snapshots(version: str) -> None:
+    """The release skips record types that it does not know."""
     store = Store(MemoryEngine())
     definition = read_query(b'{"Name": "q", "Service": {"Service": "web"}}')._replace(query_id=ID)
     check = Check("n1", MEMBER_CHECK, "alive", PASSING, is_local=True)

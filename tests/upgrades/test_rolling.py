@@ -1,4 +1,4 @@
-"""Three nodes of a released version are replaced by today's one by one, back, and forth again, under load."""
+"""A rolling upgrade of three nodes from a released version, a rollback and a second upgrade, under load."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from tests.upgrades.level_one import ACL_FLAGS
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 
-TODAY = ""
+CURRENT = ""
 MIXED_S = float(os.environ.get("KVNODE_CHAOS_SECONDS", "2"))
-"""For how long each mixture runs under each leader."""
+"""Seconds for which each mix of versions runs under each leader."""
 
 
 @pytest.mark.parametrize("before", released.versions())
@@ -62,7 +62,7 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
             changing = group.create_task(changers.run(0))
             if before != released.FIRST:
                 await create_policy(made)
-            for version in (TODAY, before, TODAY):
+            for version in (CURRENT, before, CURRENT):
                 for node in reversed(made.nodes):  # as a StatefulSet does
                     await replace(made, node, version)
                     await lead_in_turns(made, rng, led, before)
@@ -80,25 +80,25 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
     assert not [watcher.fell for watcher in watchers if watcher.fell]
     figures |= {
         "operations": load.completed(), "acknowledged": len(load.acknowledged), "holds": len(notes.holds),
-        "changes": sum(len(reader.told) for reader in readers), "led": dict(led),
+        "changes": sum(len(reader.received) for reader in readers), "led": dict(led),
         "insistent": insistent.answered, "slowest_s": round(insistent.slowest_s, 2),
         "everything": dict(sum((client.answered for client in everything), Counter())),
         "refusals": dict(load.refusals.most_common(5)),
     }  # fmt: skip
     print(json.dumps(figures))
-    assert min(led[TODAY], led[before]) >= 4, f"void: {figures}"
-    assert min(figures["everything"].values()) >= 5, f"void: {figures}"
+    assert min(led[CURRENT], led[before]) >= 4, f"inconclusive: {figures}"
+    assert min(figures["everything"].values()) >= 5, f"inconclusive: {figures}"
 
 
 async def create_policy(made: Cluster) -> None:
-    """Store an ACL record, so that every later write enters the log with the ACL index it was checked at."""
+    """Store an ACL record, so that each later write is logged with the ACL index that authorized it."""
     policy = {"Name": "readers", "Rules": 'key_prefix "" { policy = "read" }'}
     async with made.session.put(f"{made.nodes[0].url}/v1/acl/policy", json=policy) as response:
         assert response.status == 200, await response.text()
 
 
 async def replace(made: Cluster, node: Node, version: str) -> None:
-    """End one pod and start it with another image; the next one waits until it is ready."""
+    """Restart a node with another version and wait until it is ready, like a StatefulSet."""
     assert all(other.is_running for other in made.nodes), made.tails()
     assert node.stop() == 0, made.tails()
     node.environment = released.environment(version) if version else {}
@@ -114,11 +114,11 @@ async def lead_in_turns(made: Cluster, rng: random.Random, led: Counter[str], be
         await transfer(made, rng.choice(nodes))
         await asyncio.sleep(MIXED_S)
         leader = await made.leader()
-        led[before if leader.environment else TODAY] += 1
+        led[before if leader.environment else CURRENT] += 1
 
 
 async def transfer(made: Cluster, target: Node) -> None:
-    """Hand leadership over; what keeps it from coming true is tried again."""
+    """Transfer leadership to ``target``, retrying until it succeeds."""
 
     async def leads() -> bool:
         leader = await made.leader()
@@ -134,20 +134,20 @@ async def transfer(made: Cluster, target: Node) -> None:
 
 
 async def feeds_are_complete(made: Cluster, readers: list[Reader]) -> None:
-    """Every change, once, in order: what they were told makes up what is there."""
+    """Check that each reader got every change once and in order, and ends at the stored state."""
     kept = await made.dump(await made.leader())
 
     def under(prefix: str) -> dict[str, bytes]:
         return {key: value for key, value in kept.items() if key.startswith(prefix)}
 
-    async def told() -> bool:
+    async def up_to_date() -> bool:
         return all(reader.check_chain() == under(reader.prefix) for reader in readers)
 
-    await made.until(told, "every reader was told everything")
+    await made.until(up_to_date, "every reader has all changes")
 
 
-async def test_what_is_new_waits_for_the_last_node_and_then_works_by_itself(tmp_path: Path) -> None:
-    """Whoever asks too early is told which members are too old, by whichever node; nothing is stored."""
+async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_path: Path) -> None:
+    """Until then, each upgraded node rejects the request, names the old members and stores nothing."""
     old = released.environment()
     async with cluster(tmp_path, environment=old) as made:
         await made.leader()
@@ -163,7 +163,7 @@ async def test_what_is_new_waits_for_the_last_node_and_then_works_by_itself(tmp_
         first, *others = made.nodes
         for node in others:
             node.flags.append("--finalize-after-s=3")
-            await replace(made, node, TODAY)
+            await replace(made, node, CURRENT)
         for leader in made.nodes:
             await transfer(made, leader)
             for node in others:
@@ -173,9 +173,9 @@ async def test_what_is_new_waits_for_the_last_node_and_then_works_by_itself(tmp_
                 async with made.session.get(f"{node.url}/v1/agent/checks") as answer:
                     assert await answer.json() == {}
         first.flags.append("--finalize-after-s=3")
-        await replace(made, first, TODAY)
+        await replace(made, first, CURRENT)
 
         async def works() -> bool:
             return all([(await register(node))[0] == 200 for node in made.nodes])
 
-        await made.until(works, "it is there by itself")
+        await made.until(works, "every node accepts the check")

@@ -1,4 +1,4 @@
-"""Nodes of two versions that apply one log have the same data."""
+"""Different versions reach the same state when they apply the same log."""
 
 from __future__ import annotations
 
@@ -30,15 +30,16 @@ APPLIED = Path(__file__).with_name("applied.py")
 SEEDS = 20
 ENTRIES = 400
 MANY = 60_000
-"""Keys of a tree whose deletion is long work."""
+"""Number of keys in a tree that is expensive to delete."""
 
 Log = list[tuple[int, "Command | None"]]
 
 
-def drawn(seed: int) -> Log:
-    """Random entries, with some of the kinds that ``tests/store/random_entries.py`` leaves out.
+def random_log(seed: int) -> Log:
+    """Return random entries, including some kinds that ``tests/store/random_entries.py`` omits.
 
-    That one draws only what the first release knows; what is new since needs a higher feature level.
+    That module generates only commands of the first release, because newer ones need a higher feature
+    level.
     """
     rng = random.Random(seed)
     found: Log = []
@@ -55,8 +56,8 @@ def drawn(seed: int) -> Log:
     return found
 
 
-def long(history_bytes: int) -> Log:
-    """A large tree is copied, moved, deleted, and let go of by a session."""
+def large_log(history_bytes: int) -> Log:
+    """Return a log that copies, moves and deletes large trees, and releases many locks at once."""
     session = f"{1:036}"
     first: list[Command] = [
         TrimHistory(0, True, history_bytes),
@@ -74,7 +75,7 @@ def long(history_bytes: int) -> Log:
 
 
 def level_one() -> Log:
-    """Commands that 0.2.0 added, and records that it accepted but that exceed today's API limits."""
+    """Return commands that 0.2.0 added, and records that it accepted but that exceed current limits."""
     tags = tuple(f"tag-{number}" for number in range(5000))
     service = Service("n1", "web", "w" * 5000, tags, meta=(("k", "v" * 70_000),))
     checks = tuple(
@@ -109,8 +110,8 @@ def write_logs(path: Path, version: str) -> None:
     """Store each log with its name and the sizes of its batches."""
     rng = random.Random(0)
     sizes = [rng.randint(1, 40) for _ in range(ENTRIES)]
-    logs = [(f"seed {seed}", sizes, drawn(seed)) for seed in range(SEEDS)]
-    logs += [(f"long {size}", [999] * MANY, long(size)) for size in (200_000, 1 << 30)]
+    logs = [(f"seed {seed}", sizes, random_log(seed)) for seed in range(SEEDS)]
+    logs += [(f"long {size}", [999] * MANY, large_log(size)) for size in (200_000, 1 << 30)]
     if version != released.FIRST:
         logs.append(("level 1", sizes, level_one()))
     packed = [
@@ -135,7 +136,7 @@ def outcomes(tree: Path, logs: Path) -> list[str]:
 
 @pytest.mark.parametrize("version", released.versions())
 def test_a_log_gives_the_same_results_records_and_digests(version: str, tmp_path: Path) -> None:
-    """Else a member would be taken for damaged in the middle of an upgrade, and stop."""
+    """Otherwise a member would be considered corrupt during an upgrade, and would stop."""
     logs = tmp_path / "logs"
     write_logs(logs, version)
     before, now = outcomes(released.tree(version), logs), outcomes(released.ROOT, logs)

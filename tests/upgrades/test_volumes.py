@@ -1,4 +1,4 @@
-"""What a released version wrote is there in today's, whole; and that version takes it back."""
+"""The current version reads the volumes of each release, and the release can read them again."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ ARCHIVES = [name for name in names() if name.endswith("-snapshot")]
 def opened(
     place: Path, record: Record, version: str | None = None
 ) -> AbstractAsyncContextManager[Cluster]:
-    """The volumes in a folder under a released version, or under today's."""
+    """Run nodes on the volumes in ``place``, with a released version or the current one."""
     environment = released.environment(version) if version else {}
     return running(nodes_on(place, record, environment))
 
 
-async def check_answers(made: Cluster, record: Record) -> None:
-    """Everything that was asked when the volume was written is answered as then."""
+async def check_responses(made: Cluster, record: Record) -> None:
+    """Replay the requests recorded with the volume, and compare the responses."""
     await made.leader()
     await made.ready()
     found = []
@@ -36,7 +36,7 @@ async def check_answers(made: Cluster, record: Record) -> None:
 
 
 async def check_locks(made: Cluster, record: Record) -> None:
-    """Sessions still hold their locks and can let go of them."""
+    """Check that sessions still hold their locks and can release them."""
     node = made.nodes[0]
     (listed,) = (item for item in record.exchanges if item.target == "/v1/session/list")
     sessions = {session["Name"]: session["ID"] for session in listed.body}
@@ -52,7 +52,7 @@ async def check_locks(made: Cluster, record: Record) -> None:
     assert await put(f"/v1/kv/locks/ttl?release={with_ttl}&keep") is True
     assert await put(f"/v1/kv/locks/ttl?acquire={for_ever}&keep") is True
     assert await put(f"/v1/session/destroy/{for_ever}") is True
-    assert await made.get(node, "locks/ever") is None, "the session's end deletes what it holds"
+    assert await made.get(node, "locks/ever") is None, "the key outlived its session"
 
 
 @pytest.mark.parametrize(
@@ -62,23 +62,25 @@ async def check_locks(made: Cluster, record: Record) -> None:
         for name in VOLUMES
     ],
 )
-async def test_a_volume_of_a_released_version_opens_whole(name: str, tmp_path: Path) -> None:
+async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_path: Path) -> None:
     record = Record.load(name)
     unpack(name, tmp_path)
     async with opened(tmp_path, record) as made:
-        await check_answers(made, record)
+        await check_responses(made, record)
         await check_locks(made, record)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", VOLUMES)
-async def test_the_version_before_takes_its_volume_back(name: str, tmp_path: Path) -> None:
-    """And forth again, each with what the other wrote."""
+async def test_rollback_reads_a_volume_used_by_the_current_version(
+    name: str, tmp_path: Path
+) -> None:
+    """The versions alternate several times, and each reads the writes of the other."""
     record = Record.load(name)
     unpack(name, tmp_path)
     for version in (None, record.version):
         async with opened(tmp_path, record, version) as made:
-            await check_answers(made, record)
+            await check_responses(made, record)
     written: dict[str, bytes] = {}
     for turn, version in enumerate((None, record.version, None, record.version, None)):
         async with opened(tmp_path, record, version) as made:
@@ -103,7 +105,7 @@ async def test_the_version_before_takes_its_volume_back(name: str, tmp_path: Pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ARCHIVES)
-async def test_a_snapshot_of_a_released_version_is_restored_whole(
+async def test_snapshot_of_a_released_version_is_restored_completely(
     name: str, tmp_path: Path
 ) -> None:
     record = Record.load(name)
@@ -113,4 +115,4 @@ async def test_a_snapshot_of_a_released_version_is_restored_whole(
         archive = (FOLDER / f"{name}.snap").read_bytes()
         async with made.session.put(f"{leader.url}/v1/snapshot", data=archive) as answer:
             assert answer.status == 200, await answer.text()
-        await check_answers(made, record)
+        await check_responses(made, record)

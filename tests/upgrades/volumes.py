@@ -1,7 +1,8 @@
-"""What is written into a volume of an older version, and how all of it is read back.
+"""The data written to the volumes of released versions, and the requests that read it back.
 
-``python -m tests.upgrades.make_volumes`` fills volumes with real nodes of a released version and keeps
-beside each what they answered; ``test_volumes.py`` opens them with today's and asks the same.
+``python -m tests.upgrades.make_volumes`` fills volumes using real nodes of a released version and
+records their responses. ``test_volumes.py`` opens the volumes with the current version and replays the
+requests.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ FLAGS: Final = (
     "--node-failure-s=86400",
     "--session-ttl-min-s=1",
 )
-"""Nothing that was written ends because a test was slow."""
+"""Long time limits, so that no data expires during a slow test."""
 KEPT_HEADERS: Final = (
     "X-Consul-Index",
     "X-Kvnode-Index",
@@ -39,14 +40,14 @@ TEN_YEARS: Final = "87600h"
 
 @dataclass
 class Exchange:
-    """A request, and what the older version answered."""
+    """A request and its response."""
 
     method: str
     target: str
     status: int = 0
     headers: dict[str, str] = field(default_factory=dict)
     body: Any = ""
-    """JSON, or text; bytes that are no text as ``{"base64": …}``."""
+    """The response body: parsed JSON, a string, or ``{"base64": …}`` for binary data."""
     sent: str = ""
     idempotency_key: str = ""
     node: str = ""
@@ -57,7 +58,7 @@ class Exchange:
 
 @dataclass
 class Record:
-    """What lies beside a volume."""
+    """The JSON file stored with a volume: version, flags, node names and recorded exchanges."""
 
     version: str
     flags: list[str]
@@ -82,21 +83,22 @@ class Record:
 
 
 def names() -> list[str]:
-    """Every volume that is kept."""
+    """Return the names of all stored volumes and snapshot archives."""
     return sorted(path.stem for path in FOLDER.glob("*.json"))
 
 
 def unpack(name: str, place: Path) -> None:
-    """Into one folder per node, as ``Node.directory`` has it."""
+    """Unpack a volume into one directory per node, in the layout of ``Node.directory``."""
     extract(FOLDER / f"{name}.tar.xz", place)
 
 
 def nodes_on(place: Path, record: Record, environment: dict[str, str]) -> list[Node]:
-    """Nodes for the volumes in a folder, at addresses of today."""
+    """Create nodes on free ports for the volumes in ``place``."""
     count = len(record.nodes)
     ports = free_ports(2 * count)
     joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[count:]]
-    # Nobody has to reach a node that is alone, and so its registration stays as it was.
+    # No peer connects to a single node, so it can advertise a fixed address. This keeps its catalog
+    # entry unchanged.
     place_flags = joins if count > 1 else ["--advertise=127.0.0.1:8300"]
     return [
         Node(
@@ -112,7 +114,7 @@ def nodes_on(place: Path, record: Record, environment: dict[str, str]) -> list[N
 
 
 async def ask(made: Cluster, exchange: Exchange) -> Exchange:
-    """Send a request (again), and return it with the answer of now."""
+    """Send the request of an exchange, and return a copy with the new response."""
     node = next(node for node in made.nodes if node.name == exchange.node)
     headers = {"Idempotency-Key": exchange.idempotency_key} if exchange.idempotency_key else {}
     if exchange.token:
@@ -145,7 +147,7 @@ class Author:
         self._made = made
         self._node = node
         self.exchanges: list[Exchange] = []
-        """Writes that may be sent again, with their answers, and then every read."""
+        """The idempotent writes followed by all reads, each with its response."""
 
     async def _send(
         self, method: str, target: str, sent: Any = "", *, key: str = "", status: int = 200
@@ -161,8 +163,8 @@ class Author:
     async def write(self) -> None:
         await self._keys()
         sessions = await self._sessions()
-        await self._registry()
-        await self._once()
+        await self._catalog_entries()
+        await self._idempotent_writes()
         for number in range(3):
             await self._send("PUT", f"/v1/event/fire/deploy-{number}", f"v{number}")
         autopilot = {
@@ -218,7 +220,7 @@ class Author:
         assert await send("PUT", f"/v1/session/destroy/{made[2]}") is True
         return made
 
-    async def _registry(self) -> None:
+    async def _catalog_entries(self) -> None:
         send = self._send
         check = {"TTL": "86400s", "Status": "passing", "Notes": "a report a day"}
         meta = {"team": "x"}
@@ -238,8 +240,8 @@ class Author:
         await send("PUT", "/v1/catalog/deregister", {"Node": "db-2"})
         await send("PUT", "/v1/agent/service/maintenance/web-1?enable=true&reason=paint")
 
-    async def _once(self) -> None:
-        """Each is answered again as it was, however often it is sent."""
+    async def _idempotent_writes(self) -> None:
+        """Send writes with an idempotency key, which must get the same response on every replay."""
         await self._send("PUT", "/v1/kv/visits?add=5", key="once-1")
         await self._send("PUT", "/v1/kv/once?flags=5", "first", key="once-2")
         await self._send("PUT", "/v1/kv/once?cas=0", "second", key="once-3")
@@ -247,12 +249,12 @@ class Author:
         await self._send("PUT", "/v1/txn", operations, key="once-4")
 
     async def _read(self, sessions: list[str]) -> None:
-        """Everything, once what had to end by itself has ended."""
+        """Wait for the short TTL to expire, then record reads of all the data."""
 
         async def over() -> bool:
             return await self._made.get(self._node, "ttl/moment") is None
 
-        await self._made.until(over, "a key's time is over")
+        await self._made.until(over, "the key has expired")
         index = (await self._send("GET", "/v1/kv/app/greeting"))[0]["CreateIndex"]
         targets = [
             "/v1/kv/?recurse",

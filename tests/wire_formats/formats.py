@@ -1,6 +1,6 @@
-"""Everything that nodes write for each other, one line each, with the level that the code declares for it.
+"""Lists every wire and storage format, one per line, with its declared feature level.
 
-.venv/bin/python -m tests.wire_formats.formats    prints the lines that formats.txt lacks
+``python -m tests.wire_formats.formats`` prints the lines that are missing from formats.txt.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from kvnode.transport import codec, framing, handshake
 
 FILE = Path(__file__).with_name("formats.txt")
 FORMS = ("VERSION", "FORMAT", "TIMED", "MAGIC", "KEY")
-"""Constants called so say how something is written."""
+"""A constant with one of these words in its name identifies an encoding."""
 FORMER_NAMES = {
     "Idempotent": "Once",
     "ReapIdempotencyKeys": "ReapOnce",
@@ -57,7 +57,7 @@ FORMER_NAMES = {
     "IDEMPOTENCY_ORDER": "ONCE_ORDER",
     "IDEMPOTENCY_COUNT": "ONCE_COUNT",
 }
-"""What was renamed since it was written to the file, which keeps the names that things had then."""
+"""Maps current names to the original names, which formats.txt keeps."""
 
 
 def modules(package: ModuleType) -> list[ModuleType]:
@@ -66,12 +66,12 @@ def modules(package: ModuleType) -> list[ModuleType]:
 
 
 def level_in(module: ModuleType, name: str) -> int:
-    """What a module's table says, for things that are no classes of values."""
+    """Return the feature level of a name from the module's ``LEVELS`` table, or 0."""
     return int(getattr(module, "LEVELS", {}).get(name, 0))
 
 
 def values(kind: Any, seen: set[Any]) -> Iterator[tuple[int, str]]:
-    """The fields of a class of values, and of all that it holds."""
+    """Yield the level and line of each field of a named tuple and of the types nested in it."""
     if kind in seen:
         return
     seen.add(kind)
@@ -90,7 +90,7 @@ def values(kind: Any, seen: set[Any]) -> Iterator[tuple[int, str]]:
 
 
 def enumerated(kind: type[IntEnum]) -> Iterator[tuple[int, str]]:
-    """The values of an enumeration, with the lowest level at which a field may have each."""
+    """Yield each value of an enum with the lowest feature level that allows it."""
     new = {
         value: level
         for shape in feature_levels._SHAPES.values()
@@ -114,7 +114,7 @@ def constants(module: ModuleType) -> Iterator[tuple[int, str]]:
 
 
 def as_listed(line: str) -> str:
-    """Return a line with the names that the file has for what it speaks of."""
+    """Replace the current names in a line with the names that formats.txt uses."""
     return " ".join(map(_former, line.split(" ")))
 
 
@@ -126,7 +126,7 @@ def _former(name: str) -> str:
 
 
 def found() -> list[str]:
-    """All lines, in the order of the file."""
+    """Return the lines for the current code, in the order of formats.txt."""
     lines: set[tuple[int, str]] = set()
     seen: set[Any] = set()
     for number, kind in KINDS.items():

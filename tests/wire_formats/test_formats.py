@@ -1,4 +1,4 @@
-"""What nodes write for each other: nothing new without a level, and nothing of before changed."""
+"""New wire and storage formats must declare a feature level, and released ones must not change."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a"}
 
 
 def test_everything_new_has_a_level() -> None:
-    """Here because of something new? ``kvnode.feature_levels`` says in its first lines how to add it."""
+    """If this fails after an addition, follow the steps in the docstring of ``kvnode.feature_levels``."""
     known = FILE.read_text().splitlines()
     now = found()
     for level, digest in RELEASED_DIGESTS.items():
@@ -25,10 +25,10 @@ def test_everything_new_has_a_level() -> None:
         assert sha256("\n".join(frozen).encode()).hexdigest()[:16] == digest
     unknown = [line for line in now if line not in known]
     undeclared = [line for line in unknown if int(line.split()[0]) in RELEASED_DIGESTS]
-    assert not undeclared, f"no release knows these: declare them with level {LEVEL}"
+    assert not undeclared, f"declare these unreleased formats with level {LEVEL}"
     assert not unknown, "add these lines to tests/wire_formats/formats.txt"
     gone = [line for line in known if line not in now]
-    assert not gone, "volumes and peers still have these"
+    assert not gone, "existing volumes and peers still use these formats"
     assert max(int(line.split()[0]) for line in known) <= LEVEL
     assert sorted(RELEASES) == list(range(LEVEL + 1))
 
@@ -57,7 +57,7 @@ def declared(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("declared")
-def test_a_value_needs_what_it_uses() -> None:
+def test_level_of_a_value_depends_on_the_fields_it_uses() -> None:
     assert level_of(Old("a")) == 0
     assert level_of(Old("a", Colour.BLUE)) == 1
     assert level_of(Old("a", weight=3)) == 1
@@ -67,16 +67,16 @@ def test_a_value_needs_what_it_uses() -> None:
 
 
 @pytest.mark.usefixtures("declared")
-def test_new_fields_that_say_nothing_are_not_written() -> None:
+def test_trailing_new_fields_with_default_values_are_omitted() -> None:
     assert as_written(Old("a")) == ("a", 1)
     plain = ("a", 1)
-    assert as_written(plain) is plain, "thousands of them are not copied"
+    assert as_written(plain) is plain, "a plain tuple was copied"
     assert as_written(Old("a", weight=3)) == ("a", 1, 3)
     assert as_written(Old("a", height=3)) == ("a", 1, 0, 3)
     assert as_written(Holder((Old("a"),))) == ((("a", 1),), None)
 
 
 @pytest.mark.usefixtures("declared")
-def test_a_new_field_goes_to_the_end() -> None:
+def test_new_field_must_be_last() -> None:
     with pytest.raises(AssertionError, match="to the end"):
         since(colour=1)(Old)
