@@ -1,4 +1,4 @@
-// The ACL token and its dialog. The token is kept in session storage, so it is discarded when the tab closes.
+// The ACL token and its dialog. The token is kept in session storage, which is private to the browser tab.
 
 import { $, make } from "./dom.js";
 
